@@ -1,7 +1,8 @@
 //! Deploys a commit: git checks it out, and `skep apply` reads it in a process of its own.
 //!
 //! That process has the checkout as its root directory, no privileges and no environment, so a repository can name no
-//! file and no variable of the manager. It reaches the cluster through a socket that has the stack's rights.
+//! file and no variable of the manager. It reaches the cluster through a socket that has the stack's rights. It
+//! reads an [`Order`] on its standard input, and writes lines of JSON: each a [`Report`], the last perhaps a [`Failure`].
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -14,12 +15,14 @@ use async_trait::async_trait;
 use axum::Router;
 use skep_builder::files::{Checkout, GitAccess, GitError, SshKey, branch_head, fetch_branch};
 use skep_operations::Backend;
-use skep_proto::model::follow::{Commit, Follow};
+use skep_proto::git::{GitAddress, GitScheme};
+use skep_proto::model::follow::{ApplyFlags, Cause, Commit, Follow};
 use skep_proto::text::printable;
-use skep_stack::follow::{Deployer, Head, address, deploy_key};
-use tokio::io::{AsyncRead, AsyncReadExt};
+use skep_stack::follow::{Deployer, Failure, Head, Order, Report, address, deploy_key};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::process::Command;
+use tokio::sync::mpsc::Sender;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +34,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 /// Builds included.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Bytes from the end of a failed apply's output that are recorded.
+/// Bytes from the end of a failed build's output that are recorded.
 const KEPT_OUTPUT: usize = 4096;
 /// Characters of an author or a subject.
 const MAX_TEXT: usize = 100;
@@ -53,7 +56,13 @@ impl Repositories {
         Self { checkouts, keys, api, backend }
     }
 
-    async fn apply(&self, stack: &str, follow: &Follow, commit: &Commit, root: &Path) -> io::Result<Option<String>> {
+    async fn apply(
+        &self,
+        follow: &Follow,
+        order: &Order,
+        root: &Path,
+        reports: &Sender<Report>,
+    ) -> io::Result<Option<Failure>> {
         let tree = root.to_owned();
         skep_io::task::spawn_blocking(move || make_readable(&tree)).await??;
         // The path of a socket has at most 107 bytes.
@@ -61,59 +70,77 @@ impl Repositories {
         let socket = format!("/proc/self/fd/{}/{SOCKET}", std::os::fd::AsRawFd::as_raw_fd(&directory));
         let listener = UnixListener::bind(&socket)?;
         fs::set_permissions(&socket, Permissions::from_mode(0o666))?;
-        let api = skep_docker::for_repository(self.api.clone(), self.backend.clone(), stack, follow.source.is_admin);
+        let api =
+            skep_docker::for_repository(self.api.clone(), self.backend.clone(), &order.stack, follow.source.is_admin);
         let stop = CancellationToken::new();
         let _stopping = stop.clone().drop_guard();
         skep_io::task::spawn(skep_docker::serve(listener, api, stop, Duration::ZERO));
 
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("skep").arg("apply-commit").arg("--root").arg(root).arg(format!("--stack={stack}"));
-        command.arg(format!("--source=commit {} by {}: {}", commit.short_id(), commit.author, commit.subject));
-        command.args(follow.source.files.iter().map(|file| format!("--file={file}")));
-        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+        command.arg0("skep").arg("apply-commit").arg("--root").arg(root);
+        command.env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
-        let errors = child.stderr.take().expect("it is piped");
-        let Ok(ended) = timeout(APPLY_TIMEOUT, async { tokio::try_join!(last_output(errors), child.wait()) }).await
-        else {
-            return Ok(Some(format!(
-                "its builds and its apply took more than {} minutes",
-                APPLY_TIMEOUT.as_secs() / 60
-            )));
-        };
-        let (output, status) = ended?;
-        Ok((!status.success())
-            .then(|| if output.is_empty() { format!("its apply ended with {status}") } else { output }))
+        child.stdin.take().expect("it is piped").write_all(&serde_json::to_vec(order)?).await?;
+        let (lines, errors) = child.stdout.take().zip(child.stderr.take()).expect("they are piped");
+        let (failure, output, status) = tokio::try_join!(forward(lines, reports), last_output(errors), child.wait())?;
+        Ok(match failure {
+            Some(Failure { cause: cause @ Cause::Build { .. }, text }) => Some(Failure::new(cause, output + &text)),
+            None if !status.success() => {
+                Some(Failure::new(Cause::Interrupted, format!("{output}its apply ended with {status}")))
+            }
+            failure => failure,
+        })
     }
+}
+
+/// Passes on the reports of the process, and returns its failure.
+async fn forward(output: impl AsyncRead + Unpin, reports: &Sender<Report>) -> io::Result<Option<Failure>> {
+    let (mut lines, mut failure) = (BufReader::new(output).lines(), None);
+    while let Some(line) = lines.next_line().await? {
+        match serde_json::from_str(&line)? {
+            Ok(report) => reports.send(report).await.map_err(io::Error::other)?,
+            Err(reported) => failure = Some(reported),
+        }
+    }
+    Ok(failure)
 }
 
 #[async_trait]
 impl Deployer for Repositories {
     async fn head(&self, follow: &Follow) -> Result<Head, String> {
         let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys).map_err(local)?);
-        let access = access(follow, &keys.0).map_err(local)?;
+        let access = access(follow, &address, &keys.0).map_err(local)?;
         let commit = timeout(HEAD_TIMEOUT, branch_head(&address, &access, &keys.0)).await;
         let commit = commit.map_err(|_| "the server does not answer")?.map_err(|error| explained(&error))?;
         Ok(Head { commit, known_hosts: fs::read_to_string(keys.0.join("known_hosts")).map_err(local)? })
     }
 
-    async fn deploy(&self, stack: &str, follow: &Follow, head: &str) -> Result<(Commit, Option<String>), String> {
-        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys).map_err(local)?);
-        let (access, work) = (access(follow, &keys.0).map_err(local)?, Scratch::below(&self.checkouts).map_err(local)?);
-        let root = work.0.join("root");
-        fs::create_dir_all(root.join(CHECKOUT)).map_err(local)?;
-        let failed = |why| Ok((Commit { id: head.to_owned(), ..Commit::default() }, Some(why)));
-        let commit = match timeout(FETCH_TIMEOUT, fetch_branch(&address, &access, &work.0, &root.join(CHECKOUT))).await
-        {
-            Ok(Ok(Checkout { commit, author, subject })) => {
-                Commit { id: commit, author: short(&author), subject: short(&subject) }
-            }
-            Ok(Err(error @ GitError::TooLarge(_))) => return failed(error.to_string()),
-            Ok(Err(error)) => return Err(explained(&error)),
-            Err(_) => return failed(format!("fetching it took more than {} minutes", FETCH_TIMEOUT.as_secs() / 60)),
+    async fn deploy(&self, follow: &Follow, mut order: Order, reports: Sender<Report>) -> Result<(), Failure> {
+        let of_leader = |error| Failure::new(Cause::Interrupted, local(error));
+        let too_long = |what: &str, limit: Duration| {
+            Failure::new(Cause::Limit, format!("{what} took more than {} minutes", limit.as_secs() / 60))
+        };
+        let address = address(&follow.source).map_err(|why| Failure::new(Cause::Fetch, why))?;
+        let keys = Scratch::below(&self.keys).map_err(of_leader)?;
+        let work = Scratch::below(&self.checkouts).map_err(of_leader)?;
+        let (access, root) = (access(follow, &address, &keys.0).map_err(of_leader)?, work.0.join("root"));
+        fs::create_dir_all(root.join(CHECKOUT)).map_err(of_leader)?;
+        let fetched = timeout(FETCH_TIMEOUT, fetch_branch(&address, &access, &work.0, &root.join(CHECKOUT))).await;
+        let Checkout { commit, author, subject } = match fetched.map_err(|_| too_long("fetching it", FETCH_TIMEOUT))? {
+            Ok(checkout) => checkout,
+            Err(error @ GitError::TooLarge(_)) => return Err(Failure::new(Cause::Limit, error.to_string())),
+            Err(error) => return Err(Failure::new(Cause::Fetch, explained(&error))),
         };
         drop(keys);
-        let failure = self.apply(stack, follow, &commit, &root).await.map_err(local)?;
-        Ok((commit, failure))
+        // The user's consent was for the commit that the user saw.
+        if commit != order.commit.id {
+            order.flags = ApplyFlags::default();
+        }
+        order.commit = Commit { id: commit, author: short(&author), subject: short(&subject) };
+        reports.send(Report::Fetched(order.commit.clone())).await.map_err(io::Error::other).map_err(of_leader)?;
+        let applied = timeout(APPLY_TIMEOUT, self.apply(follow, &order, &root, &reports)).await;
+        let failure = applied.map_err(|_| too_long("its builds and its apply", APPLY_TIMEOUT))?.map_err(of_leader)?;
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -136,7 +163,7 @@ impl Drop for Scratch {
 }
 
 /// Writes the files that git and ssh need into `folder`.
-fn access(follow: &Follow, folder: &Path) -> io::Result<GitAccess> {
+fn access(follow: &Follow, address: &GitAddress, folder: &Path) -> io::Result<GitAccess> {
     let write = |name: &str, content: &str| {
         let path = folder.join(name);
         let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
@@ -148,7 +175,9 @@ fn access(follow: &Follow, folder: &Path) -> io::Result<GitAccess> {
         known_hosts: write("known_hosts", &follow.known_hosts)?,
         trusts_first_key: follow.known_hosts.is_empty(),
     };
-    let authorization = match &*source.user {
+    let authorization = match if address.scheme == GitScheme::Ssh { "" } else { &*source.user } {
+        // Its access tokens work with this user only.
+        "" if address.host == "bitbucket.org" => GitAccess::login("x-token-auth", password),
         "" => GitAccess::token(password),
         user => GitAccess::login(user, password),
     };
@@ -159,11 +188,15 @@ fn access(follow: &Follow, folder: &Path) -> io::Result<GitAccess> {
         ssh_key: Some(key),
         certificates: certificates.transpose()?,
         max_bytes: Some(MAX_BYTES),
+        fetches_lfs: true,
     })
 }
 
 /// git has no error codes, so causes are matched by message.
 fn explained(error: &GitError) -> String {
+    if let GitError::Part(part, cause) = error {
+        return format!("{part}: {}", explained(cause));
+    }
     let text = error.to_string();
     let causes = [
         ("Permission denied", "the server refuses the stack's key: add it to the repository's deploy keys"),
@@ -221,5 +254,6 @@ async fn last_output(mut stream: impl AsyncRead + Unpin) -> io::Result<String> {
     }
     let text = String::from_utf8_lossy(&kept);
     let whole = text.split_once('\n').filter(|(_, rest)| is_cut && !rest.is_empty()).map_or(&*text, |(_, rest)| rest);
-    Ok(Vec::from_iter(whole.lines().map(|line| printable(line.strip_prefix("skep: ").unwrap_or(line)))).join("\n"))
+    // The builder colours what steps write to their standard error.
+    Ok(whole.replace("\u{1b}[91m", "").replace("\u{1b}[0m", ""))
 }

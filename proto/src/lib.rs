@@ -7,6 +7,7 @@
 pub mod command_line;
 pub mod digest;
 mod error;
+pub mod git;
 pub mod glob;
 pub mod labels;
 pub mod model;

@@ -76,16 +76,27 @@ impl GitServer {
         std::fs::write(self.dir.path().join("keys"), format!("{key}\n"))
     }
 
+    /// Runs git in the tree, as Ann.
+    ///
+    /// # Errors
+    /// What git writes to standard error.
+    pub fn git(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let identity = ["-c", "user.name=Ann", "-c", "user.email=ann@example.com"];
+        let mut command = Command::new("git");
+        run(command.args(identity).args(arguments).env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(self.tree()))
+    }
+
+    /// The file that the HTTPS server sends for this object of Git LFS.
+    pub fn lfs_object(&self, oid: &str) -> PathBuf {
+        self.dir.path().join(oid)
+    }
+
     /// Commits all files as Ann, with further `options`. Returns the short id.
     ///
     /// # Errors
     /// What git writes to standard error.
     pub fn commit(&self, subject: &str, options: &[&str]) -> anyhow::Result<String> {
-        let git = |arguments: &[&str]| {
-            let identity = ["-c", "user.name=Ann", "-c", "user.email=ann@example.com"];
-            let mut command = Command::new("git");
-            run(command.args(identity).args(arguments).env("GIT_CONFIG_GLOBAL", "/dev/null").current_dir(self.tree()))
-        };
+        let git = |arguments: &[&str]| self.git(arguments);
         git(&["add", "--all"])?;
         git(&[&["commit", "-q", "-m", subject], options].concat())?;
         Ok(git(&["rev-parse", "HEAD"])?[..7].to_owned())
@@ -131,8 +142,12 @@ fn answer(stream: StreamOwned<ServerConnection, TcpStream>, root: &Path) -> anyh
     let mut body = vec![0; header("content-length").parse().unwrap_or(0)];
     stream.read_exact(&mut body)?;
     let login = BASE64_STANDARD.decode(header("authorization").rsplit(' ').next().unwrap_or_default())?;
-    let (status, output) = if login.ends_with(format!(":{TOKEN}").as_bytes()) {
-        let [method, target, _] = Vec::from_iter(head[0].split(' '))[..] else { anyhow::bail!("no request") };
+    let is_allowed = login.ends_with(format!(":{TOKEN}").as_bytes());
+    let words = Vec::from_iter(head.iter().take(1).flat_map(|line| line.split(' ')));
+    let [method, target, _] = words[..] else { anyhow::bail!("no request") };
+    let (status, output) = if is_allowed && let Some((_, name)) = target.split_once("/info/lfs/objects/") {
+        ("200 OK", [&b"\r\n"[..], &lfs(root, header("host"), name, &body)?].concat())
+    } else if is_allowed {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut command = Command::new("git");
         command.arg("http-backend").env("GIT_PROJECT_ROOT", root).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -153,4 +168,17 @@ fn answer(stream: StreamOwned<ServerConnection, TcpStream>, root: &Path) -> anyh
     stream.write_all(&[format!("HTTP/1.1 {status}\r\nConnection: close\r\n").as_bytes(), &output].concat())?;
     stream.conn.send_close_notify();
     Ok(stream.flush()?)
+}
+
+/// The answer to a batch request of Git LFS (`docs/api/batch.md` there), or an object.
+fn lfs(root: &Path, host: &str, name: &str, body: &[u8]) -> anyhow::Result<Vec<u8>> {
+    if name != "batch" {
+        return Ok(std::fs::read(root.join(name))?);
+    }
+    let mut batch: serde_json::Value = serde_json::from_slice(body)?;
+    for object in batch["objects"].as_array_mut().context("no objects")? {
+        let href = format!("https://{host}/info/lfs/objects/{}", object["oid"].as_str().context("no oid")?);
+        object["actions"] = serde_json::json!({"download": {"href": href}});
+    }
+    Ok(batch.to_string().into_bytes())
 }

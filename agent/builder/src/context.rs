@@ -9,10 +9,10 @@ use futures_util::StreamExt;
 use skep_archive::{feed, open_folder};
 use skep_backend::build::{BuildError, BuildErrorKind, BuildRequest, ClientFiles, Context, NoCache, Selection};
 use skep_backend::image_transfer::Archive;
-use skep_dockerfile::{Dockerfile, Expander, GitAddress, Kind, MAX_SIZE, Mount, MountType};
+use skep_dockerfile::{Dockerfile, Kind, MAX_SIZE, paths_of};
 use skep_engine::images::{Platform, Reference, RemoteArchive, download_public};
-use skep_proto::glob::{Glob, Ignore};
-use skep_proto::path::clean_relative;
+use skep_proto::git::GitAddress;
+use skep_proto::glob::Ignore;
 use tokio::io::AsyncWriteExt;
 
 use super::errors::invalid;
@@ -174,31 +174,6 @@ pub fn wanted_paths(file: &Dockerfile, stages: &[usize]) -> Vec<String> {
     if paths.iter().any(String::is_empty) { Vec::new() } else { paths }
 }
 
-/// Patterns that select at least what an instruction reads of the context. An empty one selects everything.
-fn paths_of(kind: &Kind, escape: char) -> Vec<String> {
-    // The value of a variable is not known yet.
-    let plain =
-        |word: &str| (!word.contains('$')).then(|| Expander::new(escape).word(word, &|_: &str| None).ok()).flatten();
-    match kind {
-        Kind::Copy(copy) if copy.from.is_empty() => {
-            let is_heredoc = |word: &&String| copy.heredocs.iter().any(|heredoc| heredoc.word == **word);
-            let paths =
-                copy.sources.iter().filter(|word| !is_heredoc(word)).map(|word| plain(word).unwrap_or_default());
-            paths.filter(|path| !(copy.is_add && is_remote(path))).map(|path| clean_relative(&path)).collect()
-        }
-        Kind::Run(run) => {
-            let mounts = run.mounts.iter().map(|text| Mount::parse(text).unwrap_or_default());
-            let sources = mounts.filter(|mount| mount.kind == MountType::Bind && mount.from.is_empty());
-            // The source is a path, in which clients would find wildcards.
-            let above_wildcards = |path: String| {
-                path.split('/').take_while(|name| !Glob::has_wildcard(name)).collect::<Vec<_>>().join("/")
-            };
-            sources.map(|mount| above_wildcards(clean_relative(&plain(&mount.source).unwrap_or_default()))).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
 /// The name of a stage or image as contexts are compared: without the default registry and tag.
 fn context_name(name: &str) -> String {
     let familiar =
@@ -352,11 +327,6 @@ impl Build<'_> {
     pub fn folder(&self, name: &str) -> Result<PathBuf, BuildError> {
         self.work.folder(name).map_err(|error| errors::io("making a directory of the build", &error))
     }
-}
-
-/// Whether `ADD` fetches a source, which is no path then.
-pub fn is_remote(source: &str) -> bool {
-    source.contains("://") || GitAddress::is_git(source)
 }
 
 /// Fetches a context: a git repository, an archive, or a text that is the Dockerfile.

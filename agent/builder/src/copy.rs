@@ -8,12 +8,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use skep_archive::ArchiveError;
 use skep_backend::build::{BuildError, BuildErrorKind};
-use skep_dockerfile::{Copy, GitAddress, Heredoc, Instruction};
+use skep_dockerfile::{Copy, Heredoc, Instruction, is_remote};
 use skep_engine::images::LayerWriter;
 use skep_engine::runtime::merged::Merged;
 use skep_engine::runtime::rootfs::OverlayApi;
+use skep_proto::git::GitAddress;
 
-use super::context::{Files, download, is_remote};
+use super::context::{Files, download};
 use super::copy_work::{Cancel, CopyStep, CopyWork, Failure, Input, Root, finish_file, sha256};
 use super::errors::invalid;
 use super::repository::{self, Repository};

@@ -21,7 +21,8 @@ pub fn image(error: ImageError) -> BuildError {
         ImageError::Archive { source, .. } => return archive_text(source, chain(&error)),
         _ => Kind::Invalid,
     };
-    BuildError::new(kind, chain(&error))
+    let is_unavailable = matches!(kind, Kind::NotFound | Kind::Unauthorized | Kind::Failed);
+    BuildError { is_unavailable, ..BuildError::new(kind, chain(&error)) }
 }
 
 pub fn archive(error: &ArchiveError) -> BuildError {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::files::{GitAccess, GitError, fetch_git};
 use skep_backend::build::{BuildClient, BuildError, BuildErrorKind};
-use skep_dockerfile::{GitAddress, GitScheme};
+use skep_proto::git::{GitAddress, GitScheme};
 
 use super::errors;
 use super::mounts::AgentSocket;
@@ -48,7 +48,7 @@ pub async fn fetch(client: &Arc<dyn BuildClient>, wanted: &Repository<'_>, work:
         let kind = match &error {
             GitError::Missing => BuildErrorKind::Unsupported,
             GitError::Invalid(_) | GitError::TooLarge(_) => BuildErrorKind::Invalid,
-            GitError::Failed(_) => BuildErrorKind::Failed,
+            GitError::Failed(_) | GitError::Part(..) => BuildErrorKind::Failed,
             GitError::Io(error) => return errors::io("fetching a git repository", error),
         };
         BuildError::new(kind, error.to_string())

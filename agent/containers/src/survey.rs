@@ -49,7 +49,7 @@ impl NodeEngine {
         let paths = move || paths.into_iter().filter_map(|path| find(&path).map(|found| (path, found))).collect();
         let paths = skep_io::task::spawn_blocking(paths).await;
         Ok(Survey {
-listening,
+            listening,
             paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?,
             volumes,
             containers,

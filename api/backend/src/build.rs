@@ -399,6 +399,8 @@ pub struct BuildError {
     pub place: Option<Place>,
     /// Exit code of a step that failed.
     pub exit_code: Option<i32>,
+    /// A registry or a web server did not provide something, and may do so later.
+    pub is_unavailable: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -427,7 +429,7 @@ impl From<tokio::task::JoinError> for BuildError {
 
 impl BuildError {
     pub fn new(kind: BuildErrorKind, text: impl Into<String>) -> Self {
-        Self { kind, text: text.into(), place: None, exit_code: None }
+        Self { kind, text: text.into(), place: None, exit_code: None, is_unavailable: false }
     }
 
     #[must_use]

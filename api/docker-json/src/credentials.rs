@@ -48,10 +48,15 @@ impl Credentials {
 
     /// Adds the credentials for one image.
     pub fn insert(&mut self, image: &str, auth: &RegistryAuth) {
+        let (registry, path) = split_registry(Parts::of(image).name);
+        self.insert_under(format!("{registry}/{path}"), auth);
+    }
+
+    /// Adds those for a registry, or for a path in it.
+    pub fn insert_under(&mut self, key: String, auth: &RegistryAuth) {
         let decoded = BASE64_URL_SAFE.decode(&auth.0).or_else(|_| BASE64_STANDARD.decode(&auth.0)).unwrap_or_default();
         if let Ok(Value::Object(entry)) = serde_json::from_slice(&decoded) {
-            let (registry, path) = split_registry(Parts::of(image).name);
-            self.0.insert(format!("{registry}/{path}"), Value::Object(entry));
+            self.0.insert(key, Value::Object(entry));
         }
     }
 

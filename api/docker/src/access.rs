@@ -62,7 +62,7 @@ const READABLE: [(&str, &str); 40] = [
     ("plugins", "Plugin"),
     ("skep/top", "@all"),
     ("skep/routes", "@all"),
-    ("skep/follows", "@all"),
+    ("skep/follows", "Following"),
     ("skep/doctor", "@all"),
     ("skep/logs", TEXT),
     ("skep/failures", "@all"),

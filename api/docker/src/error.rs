@@ -204,7 +204,7 @@ impl From<StackError> for ApiError {
         let status = match error {
             StackError::Invalid(_) => StatusCode::BAD_REQUEST,
             StackError::NotFound(_) => StatusCode::NOT_FOUND,
-            StackError::Forbidden(_) => StatusCode::FORBIDDEN,
+            StackError::Forbidden(_) | StackError::NeedsRights(_) => StatusCode::FORBIDDEN,
             StackError::Conflict(_) => StatusCode::CONFLICT,
             StackError::EarlierManagers(_) => StatusCode::SERVICE_UNAVAILABLE,
             StackError::Control(error) => return error.into(),

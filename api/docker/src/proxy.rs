@@ -34,6 +34,9 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
     let (kind, id) = (parts.next(), parts.next().map(decode));
     let verb = parts.next().filter(|_| request.method() == Method::POST && kind == Some("containers"));
     let is_attach = verb == Some("attach");
+    if let (Some("build"), Ok(control)) = (kind, app.control()) {
+        crate::routes::build_logins::add(&mut request, &skep_operations::logins::stored(&*control.state()));
+    }
     let location = match (kind, &id) {
         (Some("containers"), Some(id)) => match app.backend.locate_container(id).await {
             Ok(Location::Here) if verb == Some("restart") => match app.backend.restart_named(id).await {

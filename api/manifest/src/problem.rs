@@ -41,6 +41,27 @@ pub enum ProblemKind {
     Missing,
     /// A warning for an object that is stored with it. Any other object is refused.
     RefusedIfNew,
+    /// A warning that an image runs as it is, although the file says how to build it.
+    NotBuilt,
+}
+
+/// The variables that one value refers to.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct References {
+    pub set: BTreeSet<String>,
+    /// Unset or empty, with or without a default.
+    pub valueless: BTreeSet<String>,
+    /// The value names an optional file of variables that does not exist.
+    pub lacks_file: bool,
+    /// Unset and without a default.
+    unset: Vec<String>,
+}
+
+impl References {
+    pub fn add(&mut self, name: &str, value: Option<&String>) {
+        let names = if value.is_some_and(|value| !value.is_empty()) { &mut self.set } else { &mut self.valueless };
+        names.insert(name.to_owned());
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -70,8 +91,8 @@ pub struct Problems {
     more: usize,
     warnings: Vec<Problem>,
     more_warnings: u32,
-    /// Unset variables, by the location of the value that uses them.
-    unset: BTreeMap<SourceLocation, Vec<String>>,
+    /// By the location of the value.
+    references: BTreeMap<SourceLocation, References>,
     /// Bytes that variables and referenced files have added.
     expanded: usize,
     /// Whether each file has its own limit on problems and warnings.
@@ -156,7 +177,19 @@ impl Problems {
 
     /// Records the unset variables of a value, which may be the cause of a problem with it.
     pub fn unset(&mut self, location: SourceLocation, names: &[String]) {
-        self.unset.entry(location).or_default().extend_from_slice(names);
+        self.references_at(location).unset.extend_from_slice(names);
+    }
+
+    pub fn references_at(&mut self, location: SourceLocation) -> &mut References {
+        self.references.entry(location).or_default()
+    }
+
+    pub fn references(&self) -> &BTreeMap<SourceLocation, References> {
+        &self.references
+    }
+
+    pub fn warn_not_built(&mut self, location: SourceLocation, message: impl Into<String>) {
+        self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::NotBuilt });
     }
 
     /// Adds a problem that does not prevent the apply.
@@ -226,7 +259,7 @@ impl Problems {
     /// Sorts the problems by location.
     pub fn into_error(mut self) -> Self {
         for problem in &mut self.problems {
-            let names = self.unset.get(&problem.location).into_iter().flatten();
+            let names = self.references.get(&problem.location).into_iter().flat_map(|found| &found.unset);
             for name in names.filter(|name| !problem.message.contains(name.as_str())).collect::<BTreeSet<_>>() {
                 problem.message.push_str(&format!("; the variable {name} is not set"));
             }

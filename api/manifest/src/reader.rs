@@ -17,6 +17,14 @@ pub trait Disk {
     /// Those of the file system, and [`io::ErrorKind::FileTooLarge`] for more than `max` bytes.
     fn read(&self, path: &Path, most: usize) -> io::Result<Vec<u8>>;
 
+    /// Reads `.env`, an `env_file` or a `label_file`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    fn read_variables(&self, path: &Path) -> io::Result<VariableFile> {
+        Ok(VariableFile { content: self.read(path, compose::dotenv::MAX_BYTES)?, ..VariableFile::default() })
+    }
+
     /// Whether the path is a regular file.
     fn is_file(&self, path: &Path) -> bool {
         match self.read(path, 0) {
@@ -24,6 +32,15 @@ pub trait Disk {
             Err(error) => error.kind() == io::ErrorKind::FileTooLarge,
         }
     }
+}
+
+#[derive(Default)]
+pub struct VariableFile {
+    pub content: Vec<u8>,
+    /// It was encrypted, so no message may quote it.
+    pub is_secret: bool,
+    /// They count as its last lines.
+    pub added: BTreeMap<String, String>,
 }
 
 /// For texts that refer to no files.

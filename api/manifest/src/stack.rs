@@ -111,7 +111,7 @@ pub struct ImageBuild {
     /// Relative to the context; empty for `Dockerfile`.
     pub dockerfile: String,
     pub dockerfile_inline: Option<String>,
-    /// `NAME=VALUE`, or `NAME` alone for the value of the caller's variable.
+    /// `NAME=VALUE`, or `NAME` alone for one without a value.
     pub args: Vec<String>,
     /// `KEY=VALUE`.
     pub labels: Vec<String>,

@@ -69,11 +69,16 @@ impl Backend {
         join_all(searches).await.into_iter().flatten().collect()
     }
 
+    /// Whether a node has the image. No registry is asked.
+    pub async fn has_copy(&self, reference: &str) -> bool {
+        !self.copies(reference).await.is_empty()
+    }
+
     /// Why the registry does not provide an image that no node has; `None` if tasks may find it.
     pub async fn lacks_image(&self, reference: &str, auth: Option<RegistryAuth>) -> Option<String> {
         // In a large cluster only the managers are asked.
         let is_small = self.control().ok()?.state().nodes().len() <= FULL_MESH;
-        if is_builtin(reference) || !is_small || !self.copies(reference).await.is_empty() {
+        if is_builtin(reference) || !is_small || self.has_copy(reference).await {
             return None;
         }
         match tokio::time::timeout(REGISTRY, self.engine.distribution(reference, auth)).await {

@@ -9,6 +9,7 @@ use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::kube::pod_security::Policy;
 use skep_proto::model::release::PreDeployRun;
 use skep_proto::model::service::{Endpoint, UpdateState, UpdateStatus};
+use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
 use skep_proto::model::{Meta, Service, ServiceId, ServiceSpec, autoscale};
 use skep_proto::settings::{self, mistakes};
@@ -77,7 +78,7 @@ pub fn changed_for(
             ))
         })?;
         let mut spec = previous.spec.clone();
-        spec.keep_storage_in_rollback(&old.spec);
+        spec.inherit_storage(&old.spec, Rewrite::Rollback);
         spec
     } else {
         update.spec
@@ -96,7 +97,7 @@ pub fn changed_for(
         read_settings(&mut spec, Some(&old.spec))?;
     }
     if matches!(applied, Some(Cause::Rollback { .. })) {
-        spec.keep_protection(&old.spec);
+        spec.inherit_storage(&old.spec, Rewrite::Rollback);
     }
     admit(&mut spec, Some(&old.spec), cause, state)?;
     ports::release_dropped(&mut service.endpoint, &spec);

@@ -105,7 +105,7 @@ impl Control {
             let mut group = admitted::remove(&service, state);
             group.changes.extend(document.map(|document| Change::delete(&**document)));
             group.changes.extend(crate::volumes::stack_storage::before_removal(state, &service));
-Ok(Some(group))
+            Ok(Some(group))
         })
         .await
     }

@@ -86,6 +86,7 @@ pub fn decide(
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
     plan.losses.extend(remarks.losses);
+    plan.losses.extend(skep_plan::variables::losses(wanted, &observed));
     crate::writers::check(&mut plan, request, state);
     remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
     releases::complete(&mut plan, wanted, &observed, state);

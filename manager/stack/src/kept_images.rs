@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
-use skep_docker_json::credentials::Credentials;
 use skep_manifest::stack::STACK_LABEL;
 use skep_operations::Backend;
 use skep_plan::{Refusal, Wanted};
@@ -68,7 +67,6 @@ pub fn record(targets: &mut Vec<Target>, state: &dyn ClusterState) {
 
 /// Refusals for the services of a rollback whose images neither a node nor a registry has.
 pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterState) -> Vec<Refusal> {
-    let credentials = Credentials::from_header(&request.user_credentials);
     let mut searches = Vec::new();
     for spec in request.wanted.services.values() {
         let (name, present) = (&spec.annotations.name, state.service_named(&spec.annotations.name));
@@ -81,9 +79,7 @@ pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterSt
         for image in
             needed.images().filter(|image| !is_in_use(image) && !sent_files::is_image(image)).map(str::to_owned)
         {
-            let kept = || task.and_then(|task| task.containers.first()?.auth_for(&image));
-            let auth = credentials.as_ref().and_then(|all| all.for_image(&image)).or_else(kept);
-            let auth = backend.registry_auth(&spec.annotations.labels, &image, auth);
+            let auth = crate::credentials::for_image(request, name, &image, state);
             let name = name.clone();
             searches.push(async move {
                 let why = backend.lacks_image(&image, auth).await?;

@@ -7,6 +7,7 @@
 
 mod admission;
 mod consent;
+mod credentials;
 mod decide;
 #[cfg(test)]
 mod fake;
@@ -26,23 +27,29 @@ pub mod release;
 mod releases;
 mod revisions;
 pub mod sealed;
+pub mod settings;
 mod stacks;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod unattended;
+#[cfg(test)]
+mod variable_tests;
 mod writers;
 
 use skep_backend::ControlError;
+use skep_proto::model::stack::rights;
 
 pub use limit::StackLimit;
 pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
-pub use orphaned_backups::empty_starts;
 pub use planner::Applies;
 pub use revisions::Revision;
 pub use skep_manifest::export::Exported;
 pub use skep_manifest::kube::known::StackContext;
 pub use skep_manifest::reader::is_stack_name;
 pub use stacks::Stacks;
+pub use storage::backups::empty_starts;
+pub use unattended::Unattended;
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.
 pub const MAX_REQUEST_BYTES: usize = 128 << 20;
@@ -55,6 +62,8 @@ pub enum StackError {
     NotFound(String),
     #[error("{0}")]
     Forbidden(String),
+    #[error("the repository needs rights that no admin has approved: {}", rights::flags(.0))]
+    NeedsRights(rights::Rights),
     #[error("another apply of the stack {0} came first; nothing was changed: apply again")]
     Conflict(String),
     #[error(

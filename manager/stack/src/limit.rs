@@ -1,18 +1,23 @@
 //! What a token that is limited to stacks may apply: nothing that reaches a node, or what another stack has.
 //!
+//! A followed repository has the same limit, and beyond it the rights that an admin has approved.
+//!
 //! Specs are taken apart without `..`, so that a new field needs a decision here.
 
+mod rights;
+
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
-use skep_proto::model::container::{Mount, MountKind, Privileges, VolumeOptions};
-use skep_proto::model::host_options::HostOptions;
+use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::protection::is_name;
 use skep_proto::model::sent_files::{SentFiles, is_image_of};
 use skep_proto::model::service_storage::ServiceStorage;
+use skep_proto::model::stack::rights::{Right, RightKind as Kind, Rights};
 use skep_proto::model::{
     Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, Node, ServiceSpec, TaskSpec, route,
 };
@@ -34,9 +39,14 @@ const LOG_SIZES: [&str; 3] = ["max-size", "max-file", "compress"];
 /// Labels of other programs that have an effect outside their object. The table of settings decides about skep's own.
 const RESERVED: [&str; 2] = ["com.docker.", "traefik."];
 
-/// The names of the stacks.
+const SLOT: &str = "{{.Task.Slot}}";
+
 #[derive(Debug, Clone)]
-pub struct StackLimit(pub Arc<[String]>);
+pub struct StackLimit {
+    pub stacks: Arc<[String]>,
+    /// `None` for a token, which can be given no rights.
+    approved: Option<Rights>,
+}
 
 /// Says what is forbidden.
 type Verdict = Result<(), String>;
@@ -46,8 +56,26 @@ fn unless(is_allowed: bool, what: impl FnOnce() -> String) -> Verdict {
 }
 
 impl StackLimit {
+    pub fn of_token(stacks: impl Into<Arc<[String]>>) -> Self {
+        Self { stacks: stacks.into(), approved: None }
+    }
+
+    /// It has no rights while the stack's document cannot be read.
+    pub fn of_repository(stack: &str, state: &dyn ClusterState) -> Self {
+        let approved = state.stack(stack).map(|stored| stored.rights).unwrap_or_default();
+        Self { stacks: [stack.to_owned()].into(), approved: Some(approved) }
+    }
+
+    pub fn allows(&self, right: &Right) -> bool {
+        self.approved.as_ref().is_some_and(|approved| right.is_in(approved))
+    }
+
+    pub(crate) fn may_read(&self, path: &str) -> bool {
+        self.allows(&Right::new(Kind::Read, path))
+    }
+
     pub fn has(&self, stack: &str) -> bool {
-        self.0.iter().any(|own| own == stack)
+        self.stacks.iter().any(|own| own == stack)
     }
 
     /// Whether an object with these labels is in one of the stacks.
@@ -59,15 +87,18 @@ impl StackLimit {
     pub fn owns_image(&self, name: &str, state: &dyn ClusterState) -> bool {
         // `shop-admin:1` is as much an image of the stack `shop-admin` as `shop-admin-web:1`.
         let repository = Parts::of(name).name;
+        if self.allows(&Right::new(Kind::Image, repository)) {
+            return true;
+        }
         let owns = |stack: &String| {
-            repository != stack && Scope::new(stack, state).is_prefixed(&format!("{repository}-"), &['-', '_'])
+            repository != stack && Scope::new(self, stack, state).is_prefixed(&format!("{repository}-"), &['-', '_'])
         };
         let (services, wanted) = (state.services(), full_image(without_digest(name)));
         let others = services.iter().filter(|service| !self.covers(&service.spec.annotations.labels));
         let specs = others.flat_map(|one| one.previous.iter().map(|previous| &previous.spec).chain([&one.spec]));
         let mut images = specs.flat_map(|spec| spec.task.images());
         !name.contains('/')
-            && self.0.iter().any(owns)
+            && self.stacks.iter().any(owns)
             && !images.any(|image| full_image(without_digest(image)) == wanted)
     }
 
@@ -82,22 +113,28 @@ impl StackLimit {
         if self.has(&wanted.name) && crate::pods::seen(state, wanted).values().any(|pods| pods.stack == wanted.name) {
             return Err(forbidden(&format!("the stack {}, which has an admin's Kubernetes manifests", wanted.name)));
         }
-        let scope = Scope::new(&wanted.name, state);
+        let scope = Scope::new(self, &wanted.name, state);
         let check = || {
             unless(self.has(&wanted.name), || format!("the stack {}", wanted.name))?;
             let is_compose = wanted.objects.is_empty() && wanted.followers.is_empty() && wanted.namespaces.is_none();
             unless(is_compose, || "Kubernetes manifests: use a Compose file".into())?;
+            request.unattended.iter().try_for_each(|builds| scope.builds(builds))?;
             wanted.external_networks.iter().try_for_each(|name| scope.network_name(name))?;
             wanted.networks.iter().try_for_each(|(name, spec)| scope.network(name, spec))?;
             wanted.files.iter().try_for_each(|file| scope.file_name(file.kind, &file.name))?;
             wanted.services.values().try_for_each(|spec| scope.service(spec))
         };
-        check().map_err(|what| forbidden(&what))
+        scope.conclude(check())
     }
 
     /// They may have more than the request: what an admin has changed by hand is kept.
-    pub(crate) fn check_targets(stack: &str, targets: &[Target], state: &dyn ClusterState) -> Result<(), StackError> {
-        let (scope, of_revisions) = (Scope::new(stack, state), revisions::config_prefix(stack));
+    pub(crate) fn check_targets(
+        &self,
+        stack: &str,
+        targets: &[Target],
+        state: &dyn ClusterState,
+    ) -> Result<(), StackError> {
+        let (scope, of_revisions) = (Scope::new(self, stack, state), revisions::config_prefix(stack));
         let check = |Target { name, wanted, .. }: &Target| match wanted {
             Object::Network(spec) => scope.network(name, spec),
             Object::File(FileKind::Config, _) if name.starts_with(&of_revisions) => Ok(()),
@@ -108,7 +145,7 @@ impl StackLimit {
             // A plan removes only objects with the stack's label.
             Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..) => Ok(()),
         };
-        targets.iter().try_for_each(check).map_err(|what| forbidden(&format!("{what}, which an admin has set")))
+        scope.conclude(targets.iter().try_for_each(check).map_err(|what| format!("{what}, which an admin has set")))
     }
 }
 
@@ -118,6 +155,9 @@ fn forbidden(what: &str) -> StackError {
 
 /// One stack, and what the others have.
 struct Scope<'a> {
+    limit: &'a StackLimit,
+    /// The rights that a repository lacks so far.
+    missing: RefCell<Rights>,
     stack: &'a str,
     state: &'a dyn ClusterState,
     /// The other stacks whose names begin with this one's.
@@ -128,7 +168,7 @@ struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    fn new(stack: &'a str, state: &'a dyn ClusterState) -> Self {
+    fn new(limit: &'a StackLimit, stack: &'a str, state: &'a dyn ClusterState) -> Self {
         let (services, networks, files) = (state.services(), state.networks(), observe::files(state));
         let other = |of: &Annotations| of.labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
         let of_services = services.iter().map(|service| &service.spec.annotations);
@@ -136,6 +176,8 @@ impl<'a> Scope<'a> {
         let all = of_services.chain(of_networks.clone()).chain(files.iter().map(|file| &file.annotations));
         let foreign_files = files.iter().filter(|file| other(&file.annotations).is_some());
         Self {
+            limit,
+            missing: RefCell::default(),
             stack,
             state,
             longer: all.filter_map(other).filter(|other| other.starts_with(stack)).collect(),
@@ -156,11 +198,12 @@ impl<'a> Scope<'a> {
     }
 
     fn network_name(&self, name: &str) -> Verdict {
-        self.name("network", name, self.foreign_networks.contains(name))
+        self.or_right(Kind::Network, name, self.name("network", name, self.foreign_networks.contains(name)))
     }
 
     fn file_name(&self, kind: FileKind, name: &str) -> Verdict {
-        self.name(kind.word(), name, self.foreign_files.contains(&(kind, name.to_owned())))
+        let verdict = self.name(kind.word(), name, self.foreign_files.contains(&(kind, name.to_owned())));
+        self.or_right(if kind == FileKind::Secret { Kind::Secret } else { Kind::Config }, name, verdict)
     }
 
     fn labels(&self, labels: &Labels) -> Verdict {
@@ -168,13 +211,17 @@ impl<'a> Scope<'a> {
             let lower = key.to_lowercase();
             let is_reserved = settings::is_reserved(&lower) || RESERVED.iter().any(|prefix| lower.starts_with(prefix));
             let is_own = (key == STACK_LABEL && value == self.stack) || key == IMAGE_LABEL;
-            unless(!is_reserved || is_own || settings::find(key).is_some_and(Setting::is_for_limited_tokens), || {
-                let meant = mistakes::of_key(key, &[]).and_then(|mistake| mistake.meant);
-                match meant.filter(|meant| meant.is_for_limited_tokens()) {
-                    Some(meant) => format!("the label {key} (did you mean {}?)", meant.key),
-                    None => format!("the label {key}"),
-                }
-            })
+            let verdict = unless(
+                !is_reserved || is_own || settings::find(key).is_some_and(Setting::is_for_limited_tokens),
+                || {
+                    let meant = mistakes::of_key(key, &[]).and_then(|mistake| mistake.meant);
+                    match meant.filter(|meant| meant.is_for_limited_tokens()) {
+                        Some(meant) => format!("the label {key} (did you mean {}?)", meant.key),
+                        None => format!("the label {key}"),
+                    }
+                },
+            );
+            self.or_label_right(key, value, verdict)
         })
     }
 
@@ -190,8 +237,17 @@ impl<'a> Scope<'a> {
         self.own_labels(&annotations.labels)?;
         let is_encrypted = driver.options.iter().all(|(key, value)| key == "encrypted" && value != "false");
         let is_plain = ["", "overlay"].contains(&&*driver.name) && is_encrypted && !ingress;
-        unless(is_plain, || format!("the network {name}: it may only be an overlay, without options"))?;
-        unless(ipam.is_empty() && ipam_options.is_empty(), || format!("subnets of its choice for the network {name}"))
+        let verdict = unless(is_plain, || format!("the network {name}: it may only be an overlay, without options"));
+        if *ingress {
+            return verdict;
+        }
+        self.or_right(Kind::Option, &rights::of_driver(&format!("networks.{name}"), driver), verdict)?;
+        let is_automatic = ipam.is_empty() && ipam_options.is_empty();
+        self.option(
+            &format!("networks.{name}.ipam"),
+            is_automatic,
+            &format!("subnets of its choice for the network {name}"),
+        )
     }
 
     fn service(&self, spec: &ServiceSpec) -> Verdict {
@@ -204,13 +260,10 @@ impl<'a> Scope<'a> {
         let check = || {
             self.own_labels(labels)?;
             route::secrets(labels).try_for_each(|secret| self.file_name(FileKind::Secret, secret))?;
-            route::of(labels).iter().try_for_each(|route| self.host(&route.host))?;
-            let mut ports = endpoint.iter().flat_map(|endpoint| &endpoint.ports).filter_map(|port| port.published);
-            ports.try_for_each(|port| {
-                unless(port == 0 || PORTS.contains(&port), || {
-                    format!("the port {port}: take a route, or a port from {PORTS:?}")
-                })
-            })?;
+            route::of(labels)
+                .iter()
+                .try_for_each(|route| self.or_right(Kind::Host, &route.host, self.host(&route.host)))?;
+            endpoint.iter().flat_map(|endpoint| &endpoint.ports).try_for_each(|port| self.port(port))?;
             storage.iter().try_for_each(|storage| self.storage(storage))?;
             self.task(task)
         };
@@ -226,7 +279,8 @@ impl<'a> Scope<'a> {
         let known: Vec<_> = own.flat_map(|service| &service.spec.storage).flat_map(|own| &own.relative).collect();
         relative.iter().try_for_each(|mount| {
             let is_known = known.iter().any(|known| known.import == mount.import && known.path == mount.path);
-            unless(mount.import.is_empty() || is_known, || format!("the import of {}", mount.import))
+            let verdict = unless(mount.import.is_empty() || is_known, || format!("the import of {}", mount.import));
+            self.or_right(Kind::Read, &mount.import, verdict)
         })
     }
 
@@ -254,25 +308,27 @@ impl<'a> Scope<'a> {
             placement: _,
             force_update: _,
         } = task;
-        unless(pre_deploy.iter().all(|step| !step.privileged), || "a privileged step".into())?;
-        unless(!networks.is_empty(), || "the nodes' default bridge".into())?;
+        self.option("privileged", pre_deploy.iter().all(|step| !step.privileged), "a privileged step")?;
+        self.or_right(Kind::Network, "bridge", unless(!networks.is_empty(), || "the nodes' default bridge".into()))?;
         // An admin may have given that service more than the token can.
-        unless(task.shared_network().is_none(), || "the network of another service".into())?;
+        self.option("network_mode", task.shared_network().is_none(), "the network of another service")?;
         for network in networks.iter().filter(|network| network.target != "none") {
             self.network_name(&network.target)?;
-            unless(network.driver_options.is_empty(), || "driver options of a network".into())?;
+            let key = format!("networks.{}.driver_opts", network.target);
+            self.option(&key, network.driver_options.is_empty(), "driver options of a network")?;
         }
         let driver = log_driver.as_ref().map_or("", |driver| &driver.name);
-        unless(["", "json-file", "local", "none"].contains(&driver), || format!("the log driver {driver}"))?;
+        let is_local = ["", "json-file", "local", "none"].contains(&driver);
+        self.or_right(Kind::LogDriver, driver, unless(is_local, || format!("the log driver {driver}")))?;
         // Without a name they would be those of the node's driver.
-        unless(
+        self.option(
+            "logging.options",
             !driver.is_empty()
                 || log_driver.iter().flat_map(|driver| driver.options.keys()).all(|key| LOG_SIZES.contains(&&**key)),
-            || format!("log options without a driver, except {}", LOG_SIZES.join(", ")),
+            &format!("log options without a driver, except {}", LOG_SIZES.join(", ")),
         )?;
-        unless(resources.reservations.iter().all(|reserved| reserved.generic.is_empty()), || {
-            "generic resources".into()
-        })?;
+        let has_none = resources.reservations.iter().all(|reserved| reserved.generic.is_empty());
+        self.option("generic_resources", has_none, "generic resources")?;
         containers.iter().try_for_each(|container| self.container(container))
     }
 
@@ -292,29 +348,23 @@ impl<'a> Scope<'a> {
         cap_add.iter().try_for_each(|name| {
             let bare = name.to_ascii_uppercase();
             let is_default = CAPABILITIES.split(' ').any(|known| known == bare.trim_start_matches("CAP_"));
-            unless(is_default, || format!("added capabilities, such as {name}"))
+            let verdict = unless(is_default, || format!("added capabilities, such as {name}"));
+            self.or_right(Kind::Capability, bare.trim_start_matches("CAP_"), verdict)
         })?;
         let digits = image.trim_start_matches("sha256:");
         unless(digits.len() >= 12 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()), || {
             format!("the image {image}, which may be the beginning of any image's id: add its tag")
         })?;
-        let plain = privileges.clone().map(|asked| Privileges { no_new_privileges: false, ..asked });
-        unless(plain.is_none_or(|asked| asked == Privileges::default()), || {
-            "privileges, devices or security options".into()
-        })?;
-        let reaches_node = |options: &HostOptions| {
-            HostOptions { domainname: String::new(), ..options.clone() } != HostOptions::default()
-        };
-        unless(!host_options.as_deref().is_some_and(reaches_node), || {
-            "namespaces of the node, device rules, CPU shares or sets, or annotations".into()
-        })?;
+        privileges.iter().try_for_each(|asked| self.privileges(asked))?;
+        host_options.iter().try_for_each(|asked| self.host_options(asked))?;
         unless(pod.iter().all(|pod| pod.details.is_none()), || "the settings of a pod".into())?;
-        sysctls.keys().try_for_each(|key| unless(key.starts_with("net."), || format!("the sysctl {key}")))?;
-        let is_harmless = |name: &str| ["nofile", "nproc", "stack"].contains(&name);
-        ulimits
-            .iter()
-            .try_for_each(|limit| unless(is_harmless(&limit.name), || format!("the ulimit {}", limit.name)))?;
-        unless(*oom_score_adj >= 0, || "a negative oom_score_adj".into())
+        for key in sysctls.keys().filter(|key| !key.starts_with("net.")) {
+            self.or_right(Kind::Sysctl, key, Err(format!("the sysctl {key}")))?;
+        }
+        for limit in ulimits.iter().filter(|limit| !["nofile", "nproc", "stack"].contains(&&*limit.name)) {
+            self.or_right(Kind::Ulimit, &limit.name, Err(format!("the ulimit {}", limit.name)))?;
+        }
+        self.option("oom_score_adj", *oom_score_adj >= 0, "a negative oom_score_adj")
     }
 
     /// Whether a service of the stack has this volume already.
@@ -335,7 +385,9 @@ impl<'a> Scope<'a> {
         let is_same = |known: &SentFiles| (&known.node, &known.original, &known.import) == (node, original, import);
         let is_allowed =
             (original.is_empty() && import.is_empty()) || mounts.filter_map(Mount::sent_files).any(is_same);
-        unless(is_allowed, || format!("the path {original}{import} of a node"))
+        [original, import].into_iter().filter(|path| !path.is_empty()).try_for_each(|path| {
+            self.or_right(Kind::Read, path, unless(is_allowed, || format!("the path {path} of a node")))
+        })
     }
 
     fn mount(&self, mount: &Mount) -> Verdict {
@@ -347,21 +399,42 @@ impl<'a> Scope<'a> {
             let mut options = mount.tmpfs.iter().flat_map(|tmpfs| &tmpfs.options);
             return unless(options.all(is_plain), || format!("options of a tmpfs but {}", TMPFS_OPTIONS.join(", ")));
         }
-        unless(mount.kind == MountKind::Volume, || format!("the mount of {}: take a volume", mount.source))?;
+        if mount.kind == MountKind::Bind {
+            return self.bind(mount);
+        }
         let VolumeOptions { labels, driver, no_copy: _, subpath: _, scratch: _, pinned: _, gid: _, files } =
             mount.volume.clone().unwrap_or_default();
         self.labels(&labels)?;
         files.iter().try_for_each(|files| self.sent_files(files))?;
-        let is_plain = driver.is_none_or(|driver| ["", "local"].contains(&&*driver.name) && driver.options.is_empty());
-        unless(is_plain, || "a volume with a driver or its options".into())?;
-        let name = mount.source.replace("{{.Task.Slot}}", "1");
-        if name.is_empty() {
+        driver.iter().try_for_each(|driver| self.volume_driver(&mount.source, driver))?;
+        if mount.source.is_empty() {
             return Ok(());
         }
-        self.volume_name(&name, self.has(mount))
+        self.volume_name(&mount.source, self.has(mount))
     }
 
-    fn volume_name(&self, name: &str, is_mounted: bool) -> Verdict {
+    /// Judges each name that the template may become. Any other placeholder than the slot is refused.
+    fn volume_name(&self, template: &str, is_mounted: bool) -> Verdict {
+        let names = BTreeSet::from_iter(self.slots(template).iter().map(|slot| template.replace(SLOT, slot)));
+        let verdict = names.iter().try_for_each(|name| self.expanded_volume_name(name, is_mounted));
+        if is_name(&template.replace(SLOT, "1")) { self.or_right(Kind::Volume, template, verdict) } else { verdict }
+    }
+
+    /// A service may be scaled to any slot, and that of a global one is a node's id. Two numbers stand for all that
+    /// do not lead to the name of another stack or of a volume.
+    fn slots(&self, template: &str) -> BTreeSet<String> {
+        let mut slots = BTreeSet::from(["1", "2"].map(str::to_owned));
+        let Some((head, _)) = template.split_once(SLOT) else { return slots };
+        let volumes = self.state.volumes();
+        let taken = self.longer.iter().map(String::as_str).chain(volumes.iter().map(|record| record.name()));
+        for rest in taken.filter_map(|name| name.strip_prefix(head)) {
+            slots.extend((1..=rest.bytes().take_while(u8::is_ascii_digit).count()).map(|end| rest[..end].to_owned()));
+        }
+        slots.extend(self.state.nodes().iter().map(|node| node.id.to_string()));
+        slots
+    }
+
+    fn expanded_volume_name(&self, name: &str, is_mounted: bool) -> Verdict {
         // The services of a removed stack are still named in the record. But `shop_old_web` may be one of `shop_old`.
         let is_own_user = |service: &str| {
             self.is_prefixed(service, &['_']) && (!service[self.stack.len() + 1..].contains('_') || is_mounted)
@@ -380,7 +453,7 @@ mod tests {
     fn refusal(service: &str) -> String {
         let fake = Fake::default();
         let request = fake.request(&format!("services: {{a: {{{service}}}}}"));
-        StackLimit([STACK.to_owned()].into())
+        StackLimit::of_token([STACK.to_owned()])
             .check_request(&request, &fake)
             .err()
             .map(|e| e.to_string())
@@ -397,10 +470,26 @@ mod tests {
     }
 
     #[test]
+    fn a_volume_is_judged_in_every_slot() {
+        let mut fake = Fake::default();
+        fake.apply("services: {db: {image: x}}");
+        let labels = &mut Arc::make_mut(fake.services.get_mut("demo_db").unwrap()).spec.annotations.labels;
+        labels.insert(STACK_LABEL.into(), "demo_27".into());
+        let is_allowed = |name: &str| {
+            let text =
+                format!("{{services: {{a: {{image: x, volumes: ['v:/v']}}}}, volumes: {{v: {{name: '{name}'}}}}}}");
+            let request = fake.request(&text.replace('#', SLOT));
+            StackLimit::of_token([STACK.to_owned()]).check_request(&request, &fake).is_ok()
+        };
+        let names = ["demo_data_#", "demo_#_data", "demo_2#_data", "demo_#7_data", "demo_{{.Node.Hostname}}"];
+        assert_eq!(names.map(is_allowed), [true, false, false, false, false]);
+    }
+
+    #[test]
     fn an_image_that_another_stack_runs_is_not_the_tokens() {
         let mut fake = Fake::default();
         fake.apply("services: {a: {image: 'shop-tools:1'}}");
-        let limit = StackLimit(["shop".to_owned()].into());
+        let limit = StackLimit::of_token(["shop".to_owned()]);
         assert_eq!(
             ["shop-tools:1", "shop-tools:2", "shop:1"].map(|image| limit.owns_image(image, &fake)),
             [false, true, false]

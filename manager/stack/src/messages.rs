@@ -36,6 +36,9 @@ pub struct Request {
     pub credentials: BTreeMap<String, String>,
     /// Those of the user, for images that have none above.
     pub user_credentials: String,
+    /// For a deployment from git.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unattended: Option<crate::Unattended>,
     /// Only return the plan.
     pub dry_run: bool,
     /// Only return the plan if it has [`Answer::doubts`], so that the client can ask its user.
@@ -148,6 +151,12 @@ pub struct Answer {
     pub text: String,
     /// If there are any, nothing is changed.
     pub refusals: Vec<Refusal>,
+    /// What the refusals of an [unattended](Request::unattended) apply come to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<skep_proto::model::follow::Cause>,
+    /// For an unattended apply: the images with `pull_policy: always`, and their digests.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pulled: Vec<String>,
     /// Services that may come from the given files or from others, and are kept.
     pub doubts: Vec<String>,
     pub warnings: Vec<String>,

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use skep_backend::state::ClusterState;
-use skep_docker_json::credentials::Credentials;
 use skep_operations::Backend;
 use skep_operations::image_pins::can_be_pinned;
-use skep_plan::Wanted;
 use skep_plan::directives::Pull;
+use skep_plan::{Refusal, Wanted};
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::{ContainerSpec, Service};
 use skep_proto::reference::full_image;
@@ -34,8 +33,6 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
     for (name, pull) in &request.wanted.directives.pulls {
         let Some(spec) = request.wanted.services.get(name).cloned() else { continue };
         let present = state.service_named(name).filter(|found| is_of(&found.spec.annotations, &request.wanted.name));
-        let headers = request.credentials.get(name).into_iter().chain([&request.user_credentials]);
-        let sent: Vec<Credentials> = headers.filter_map(|header| Credentials::from_header(header)).collect();
         for ContainerSpec { image, .. } in spec.task.containers.into_iter().filter(can_be_pinned) {
             let has_tag = |old: &&ContainerSpec| full_image(without_digest(&old.image)) == full_image(&image);
             let running = present
@@ -51,9 +48,7 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
                 }
             };
             if is_due {
-                let auth = sent.iter().find_map(|credentials| credentials.for_image(&image));
-                let auth = auth.or_else(|| running?.1.auth_for(&image));
-                let auth = skep_operations::logins::stored(state).for_image(&spec.annotations.labels, &image, auth);
+                let auth = crate::credentials::for_image(request, name, &image, state);
                 all.push(Due { service: name.clone(), image, auth, is_required: *pull == Pull::Now });
             }
         }
@@ -68,17 +63,17 @@ fn age(state: &dyn ClusterState, service: &Service, image: &str) -> Duration {
     state.now().since(with_image.map(|task| task.meta.created_at).min().unwrap_or(service.meta.updated_at))
 }
 
-/// Pins the services to what their tags stand for now. Returns warnings.
+/// Pins the services to what their tags stand for now. Returns those that keep their images instead.
 ///
 /// # Errors
 /// When an image of `--pull` cannot be found.
-pub async fn pin(due: Vec<Due>, backend: &Backend, wanted: &mut Wanted) -> Result<Vec<String>, StackError> {
+pub async fn pin(due: Vec<Due>, backend: &Backend, wanted: &mut Wanted) -> Result<Vec<Refusal>, StackError> {
     let search = |due: Due| async move {
         let found = tokio::time::timeout(TIMEOUT, backend.distribution(&due.image, due.auth.clone())).await;
         let found = found.map_err(|_| "the registry does not answer".to_owned());
         (due, found.and_then(|found| found.map_err(|error| skep_proto::chain(&error))))
     };
-    let mut warnings = Vec::new();
+    let mut kept = Vec::new();
     for (due, found) in stream::iter(due).map(search).buffered(MAX_PARALLEL).collect::<Vec<_>>().await {
         let Due { service, image, .. } = &due;
         match (found, wanted.services.get_mut(service)) {
@@ -93,8 +88,11 @@ pub async fn pin(due: Vec<Due>, backend: &Backend, wanted: &mut Wanted) -> Resul
                     "{image} of {service} cannot be pulled; nothing was changed: {why}"
                 )));
             }
-            (Err(why), _) => warnings.push(format!("{service} keeps its image, since {image} cannot be pulled: {why}")),
+            (Err(why), _) => {
+                let message = format!("{service} keeps its image, since {image} cannot be pulled: {why}");
+                kept.push(Refusal { about: service.clone(), message });
+            }
         }
     }
-    Ok(warnings)
+    Ok(kept)
 }

@@ -324,6 +324,7 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
     a.networks.to_json() == b.networks.to_json()
         && a.namespaces.iter().flatten().eq(b.namespaces.iter().flatten())
         && a.unsettled == b.unsettled
+        && a.directives.has_inputs_of(&b.directives)
         && origins(a) == origins(b)
         && objects(a) == objects(b)
         && canonical_services(a) == canonical_services(b)

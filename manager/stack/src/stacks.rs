@@ -30,6 +30,7 @@ use crate::release::begin::NewRelease;
 use crate::release::{self, ReleaseStatus, StoredRelease};
 use crate::revisions::{self, History};
 use crate::storage::Resolver;
+use crate::unattended::Shortfall;
 use crate::{
     Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, kept_images,
     observe,
@@ -88,7 +89,7 @@ impl Stacks {
                 let mut request = request;
                 decide::check(&request)?;
                 limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
-                let open = (OpenImages::of(&request.wanted, state), crate::pulls::due(&request, state));
+                let open = (OpenImages::of(&request, state), crate::pulls::due(&request, state));
                 let sealed = crate::sealed::open(&mut request, state);
                 Ok((request, open, sealed))
             })
@@ -96,10 +97,10 @@ impl Stacks {
         if !sealed.refusals.is_empty() {
             return Ok(Answer { refusals: sealed.refusals, ..Answer::default() });
         }
-        let (resolve, mut warnings) = (request.resolve, sealed.warnings);
+        let (resolve, mut shortfall) = (request.resolve, Shortfall::new(&request, sealed.omissions));
         // A revision has the digests that it had.
         if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
-            warnings.extend(crate::pulls::pin(open.1, backend, &mut request.wanted).await?);
+            shortfall.images = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
             open.0.pin(backend, &mut request.wanted, resolve).await;
         }
         let state = self.control.current_state().await?;
@@ -119,19 +120,20 @@ impl Stacks {
         }
         remarks.losses.append(&mut attached.losses);
         resolver.find_backups(&request, &mut remarks, &*self.control).await;
-        warnings.append(&mut remarks.warnings);
+        let warnings = std::mem::take(&mut remarks.warnings);
         let takeover = std::mem::take(&mut remarks.takeover).run(self.backend.clone());
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
-        let is_limited = self.limit.is_some();
+        let limit = self.limit.clone();
+        shortfall.find_images(self.backend.as_ref(), &request, &*self.control.state()).await;
         let (Decision { mut answer, mut targets, release }, index) = self
             .compute(move |state| {
                 if !request.dry_run {
                     next_number(state, &request.wanted.name, state.index())?;
                 }
                 let decision = decide::decide(&request, remarks, state, now)?;
-                if is_limited {
-                    StackLimit::check_targets(&request.wanted.name, &decision.targets, state)?;
+                if let Some(limit) = &limit {
+                    limit.check_targets(&request.wanted.name, &decision.targets, state)?;
                 }
                 Ok((decision, state.index()))
             })
@@ -139,7 +141,8 @@ impl Stacks {
         answer.refusals.extend(missing);
         answer.warnings.extend(warnings);
         attached.add_to(&mut answer);
-        let Some(mut release) = release else {
+        shortfall.add_to(&mut answer);
+        let (Some(mut release), Some(_)) = (release, &answer.accepted) else {
             if answer.accepted.is_some() {
                 answer.warnings.extend(takeover.await);
             }
@@ -167,7 +170,10 @@ impl Stacks {
         let storing = skep_io::task::spawn(async { Ok::<_, StackError>((storing.await?, takeover.await)) });
         let (number, unstopped) = storing.await.map_err(internal)??;
         answer.warnings.extend(unstopped);
-        answer.accepted.iter_mut().for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
+        answer
+            .accepted
+            .iter_mut()
+            .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
         Ok(answer)
     }
 

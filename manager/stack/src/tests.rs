@@ -323,7 +323,7 @@ fn a_limited_token_sets_the_labels_that_the_table_allows() {
             .services
             .values_mut()
             .for_each(|spec| _ = spec.annotations.labels.insert(key.into(), value.into()));
-        let limit = crate::StackLimit([STACK.to_owned()].into());
+        let limit = crate::StackLimit::of_token([STACK.to_owned()]);
         limit.check_request(&request, &fake).map_err(|error| error.to_string())
     };
     for (key, value) in [("skep.route.old", "b.test"), ("skep.backup.dump", "x"), ("team", "a")] {

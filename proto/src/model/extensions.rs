@@ -13,7 +13,8 @@ use super::kube::order::Order;
 use super::pod::{PodContainer, PortRedirect};
 use super::release::PreDeployStep;
 use super::sent_files::SentFiles;
-use super::service::{EndpointSpec, PortConfig};
+use super::service::{EndpointSpec, PortConfig, UpdateConfig};
+use super::service_storage::Rewrite;
 use super::{ContainerSpec, ServiceSpec, TaskSpec};
 use crate::labels::OBJECT_LABEL;
 
@@ -23,6 +24,7 @@ pub struct Extensions<'a> {
     /// The spec, if it has a record of its storage.
     storage: Option<&'a ServiceSpec>,
     order: Option<Order>,
+    awaited_ports: &'a [u16],
     pre_deploy: &'a [PreDeployStep],
     /// All ports, if one has an address.
     ports: &'a [PortConfig],
@@ -48,11 +50,16 @@ struct VolumeExtensions<'a> {
 impl<'a> Extensions<'a> {
     #[rustfmt::skip]
     pub fn of(spec: &'a ServiceSpec) -> Self {
-        let ServiceSpec { task, endpoint, order, storage, annotations: _, mode: _, update: _, rollback: _ } = spec;
+        let ServiceSpec { task, endpoint, order, storage, update, annotations: _, mode: _, rollback: _ } = spec;
         let TaskSpec {
             containers, pre_deploy, resources: _, restart: _, placement: _, networks: _, log_driver: _, force_update: _,
         } = task;
         let mut all = Self { storage: storage.is_some().then_some(spec), order: *order, pre_deploy, ..Self::default() };
+        if let Some(UpdateConfig {
+            awaited_ports, parallelism: _, delay: _, failure_action: _, monitor: _, max_failure_ratio: _, order: _,
+        }) = update {
+            all.awaited_ports = awaited_ports;
+        }
         if let Some(EndpointSpec { ports, redirects, mode: _ }) = endpoint {
             (all.ports, all.redirects) = (if ports.iter().any(has_address) { &ports[..] } else { &[] }, redirects);
         }
@@ -94,8 +101,19 @@ impl<'a> Extensions<'a> {
 
     /// Adds to the spec of an update what it does not mention.
     pub fn restore(self, spec: &mut ServiceSpec) {
-        let Self { storage, order, pre_deploy, ports, redirects, pod, host_options, privileged, devices, volumes } =
-            self;
+        let Self {
+            storage,
+            order,
+            awaited_ports,
+            pre_deploy,
+            ports,
+            redirects,
+            pod,
+            host_options,
+            privileged,
+            devices,
+            volumes,
+        } = self;
         let knows_pods = !matches!(&spec.task.containers[..], [only] if only.pod.is_none());
         let Some(first) = spec.task.containers.first_mut() else { return };
         for mount in first.mounts.iter_mut().filter(|mount| mount.kind == MountKind::Volume) {
@@ -123,6 +141,11 @@ impl<'a> Extensions<'a> {
             let all = endpoint.ports.iter().flat_map(|port| with_addresses(port, ports));
             endpoint.ports = all.filter(|port| port.address.is_none() || seen.insert(port.clone())).collect();
         }
+        let published =
+            Vec::from_iter(awaited_ports.iter().copied().filter(|own| spec.ports().any(|port| port.target == *own)));
+        if let Some(update) = spec.update.as_mut().filter(|update| update.awaited_ports.is_empty()) {
+            update.awaited_ports = published;
+        }
         if spec.task.pre_deploy.is_empty() {
             spec.task.pre_deploy = pre_deploy.to_vec();
         }
@@ -130,9 +153,8 @@ impl<'a> Extensions<'a> {
         if spec.annotations.labels.contains_key(OBJECT_LABEL) {
             spec.order = spec.order.or(order);
         }
-        if let (None, Some(present)) = (&spec.storage, storage) {
-            spec.keep_placed_mounts(present);
-            spec.keep_storage(present);
+        if let Some(present) = storage {
+            spec.inherit_storage(present, Rewrite::Update);
         }
     }
 

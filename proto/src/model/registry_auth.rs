@@ -43,12 +43,47 @@ impl Logins {
         document.and_then(|document| document.read().ok()).unwrap_or_default()
     }
 
-    /// The credentials for an image of the service with these labels: its stack's, its `own`, or the cluster's.
+    /// The credentials for an image of the service with these labels: see [`Self::for_registry`].
     pub fn for_image(&self, labels: &Labels, image: &str, own: Option<RegistryAuth>) -> Option<RegistryAuth> {
-        let registry = canonical(split_registry(image).0);
+        self.for_registry(labels.get(STACK_LABEL).map_or("", String::as_str), split_registry(image).0, own)
+    }
+
+    /// All credentials for a pull, lookup or build, as [`RegistryAuth::candidates`]: the stack's login, the client's
+    /// `own`, the cluster's login. A node of an earlier release sees only the first.
+    pub fn for_registry(&self, stack: &str, registry: &str, own: Option<RegistryAuth>) -> Option<RegistryAuth> {
+        let registry = canonical(registry);
         let of = |stack: &str| self.logins.iter().find(|login| login.stack == stack && login.registry == registry);
-        let of_stack = labels.get(STACK_LABEL).filter(|stack| !stack.is_empty()).and_then(|stack| of(stack));
-        of_stack.map(Login::auth).or(own).or_else(|| of("").map(Login::auth))
+        let (of_stack, of_cluster) = (if stack.is_empty() { None } else { of(stack) }, of(""));
+        if of_stack.is_none() && of_cluster.is_none() {
+            return own;
+        }
+        let all = [
+            of_stack.map(|login| (login.auth(), format!("the login of the stack {stack}"))),
+            own.map(|auth| (auth, "the credentials that a client sent".to_owned())),
+            of_cluster.map(|login| (login.auth(), "the login of the cluster".to_owned())),
+        ];
+        let named =
+            |(auth, origin): (RegistryAuth, String)| Some(Chain { origin, others: Vec::new(), ..auth.chain()? });
+        let mut all = all.into_iter().flatten().filter_map(named);
+        let first = all.next()?;
+        Some(Chain { others: all.collect(), ..first }.auth())
+    }
+}
+
+/// The JSON of `X-Registry-Auth`, with skep's additions.
+#[derive(Serialize, Deserialize)]
+struct Chain {
+    #[serde(flatten)]
+    fields: serde_json::Map<String, serde_json::Value>,
+    #[serde(default, rename = "skeporigin", skip_serializing_if = "String::is_empty")]
+    origin: String,
+    #[serde(default, rename = "skepothers", skip_serializing_if = "Vec::is_empty")]
+    others: Vec<Chain>,
+}
+
+impl Chain {
+    fn auth(&self) -> RegistryAuth {
+        RegistryAuth(BASE64_URL_SAFE.encode(serde_json::json!(self).to_string()))
     }
 }
 
@@ -71,11 +106,23 @@ impl ContainerSpec {
 }
 
 impl RegistryAuth {
+    /// The credentials to try in turn, each with its origin for messages. That is empty for a client's plain header.
+    pub fn candidates(&self) -> Vec<(Self, String)> {
+        let Some(mut first) = self.chain() else { return vec![(self.clone(), String::new())] };
+        // A client can write the list too.
+        let others = std::mem::take(&mut first.others).into_iter().take(2);
+        std::iter::once(first).chain(others).map(|one| (one.auth(), one.origin)).collect()
+    }
+
+    fn chain(&self) -> Option<Chain> {
+        let standard = self.0.trim_end_matches('=').replace('-', "+").replace('_', "/");
+        serde_json::from_slice(&BASE64_STANDARD_NO_PAD.decode(standard).ok()?).ok()
+    }
+
     /// Not every client sends it.
     fn server(&self) -> Option<String> {
-        let standard = self.0.trim_end_matches('=').replace('-', "+").replace('_', "/");
-        let json: serde_json::Value = serde_json::from_slice(&BASE64_STANDARD_NO_PAD.decode(standard).ok()?).ok()?;
-        let (_, server) = json.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case("serveraddress"))?;
+        let (_, server) =
+            self.chain()?.fields.into_iter().find(|(key, _)| key.eq_ignore_ascii_case("serveraddress"))?;
         server.as_str().filter(|server| !server.is_empty()).map(str::to_owned)
     }
 }
@@ -91,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stack_has_its_own_login_or_that_of_the_cluster() {
+    fn the_login_of_the_stack_comes_first_and_that_of_the_cluster_last() {
         let login = |stack: &str, registry: &str| Login {
             stack: stack.into(),
             registry: registry.into(),
@@ -101,13 +148,18 @@ mod tests {
         let logins =
             Logins { logins: vec![login("", "a.test"), login("shop", "a.test"), login("shop", DEFAULT_REGISTRY)] };
         let labels = |stack: &str| Labels::from([(STACK_LABEL.to_owned(), stack.to_owned())]);
-        let of = |stack, image| logins.for_image(&labels(stack), image, None);
-        let [cluster, shop, hub] = [0, 1, 2].map(|at| Some(logins.logins[at].auth()));
-        let own = Some(RegistryAuth("own".into()));
-        let with_own = ["blog", "shop"].map(|stack| logins.for_image(&labels(stack), "a.test/x", own.clone()));
-        assert_eq!(with_own, [own, shop.clone()]);
-        assert_eq!([of("blog", "A.test:443/x"), of("shop", "a.test/x"), of("shop", "x")], [cluster, shop, hub]);
-        assert_eq!([of("blog", "x"), of("shop", "b.test/x")], [None, None]);
+        let user = |auth: &RegistryAuth| auth.chain().unwrap().fields["username"].as_str().unwrap().to_owned();
+        let users = |stack, image, own| {
+            let all = logins.for_image(&labels(stack), image, own).map(|auth| auth.candidates()).unwrap_or_default();
+            Vec::from_iter(all.iter().map(|(auth, _)| user(auth)))
+        };
+        let own = Some(login("client", "a.test").auth());
+        assert_eq!(users("shop", "a.test/x", own.clone()), ["of shop", "of client", "of "]);
+        assert_eq!(users("blog", "A.test:443/x", own.clone()), ["of client", "of "]);
+        assert_eq!(users("shop", "x", None), ["of shop"]);
+        assert!(users("blog", "x", None).is_empty() && users("shop", "b.test/x", None).is_empty());
+        let whole = logins.for_image(&labels("shop"), "a.test/x", own).unwrap();
+        assert_eq!(user(&whole), "of shop", "an earlier node reads this one");
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use skep_proto::glob::Ignore;
 
-use super::{Dockerfile, Expander, ExposedPorts, GitAddress, Mount, Surroundings, platform_arguments};
+use super::{Dockerfile, Expander, ExposedPorts, Mount, Surroundings, platform_arguments};
+use skep_proto::git::GitAddress;
 
 /// Reads the bytes as everything that this crate parses: a Dockerfile with its checks and expansions, a heredoc, a mount,
 /// a port, the address of a repository and a `.dockerignore`. No input may panic, or take unbounded time or memory.

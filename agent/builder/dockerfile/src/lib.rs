@@ -4,22 +4,22 @@ mod checks;
 mod exercise;
 mod expand;
 mod flags;
-mod git;
 mod instruction;
 mod lines;
 mod mount;
 mod ports;
+mod sources;
 mod stages;
 mod words;
 
 pub use checks::{BaseImage, Surroundings};
 pub use exercise::exercise;
 pub use expand::{Expander, Variables};
-pub use git::{GitAddress, GitScheme};
 pub use instruction::{Command, Copy, Instruction, Kind, Run, parse_instruction};
 pub use lines::{Heredoc, Line};
 pub use mount::{Mount, MountType, Sharing};
 pub use ports::ExposedPorts;
+pub use sources::{is_remote, paths_of};
 pub use stages::{Base, Dockerfile, Stage, platform_arguments};
 
 /// Limit on the size of a Dockerfile in bytes. Generated ones of some 100 KB exist.

@@ -11,9 +11,10 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use skep_dockerfile::{GitAddress, GitScheme};
+use skep_proto::git::{GitAddress, GitScheme};
 
 use super::git_command::{Git, GitError};
+use super::git_lfs;
 use skep_engine::images::{public_addresses, public_target};
 
 /// Submodules of submodules that are fetched.
@@ -22,6 +23,9 @@ const MAX_DEPTH: usize = 5;
 const FIRST: &str = "/info/refs?service=git-upload-pack";
 /// First release that has `http.curloptResolve`, by which git connects only to the addresses that were checked.
 const PINS_ADDRESSES: (u32, u32) = (2, 37);
+
+/// Digits of an id in a repository with SHA-256.
+const SHA256_DIGITS: usize = 64;
 
 /// What a client gives for private repositories.
 #[derive(Default)]
@@ -35,6 +39,8 @@ pub struct GitAccess {
     pub certificates: Option<PathBuf>,
     /// For what is fetched, and again for what is checked out, submodules included.
     pub max_bytes: Option<u64>,
+    /// Replace the pointers of Git LFS by their content, which BuildKit does not do for a build.
+    pub fetches_lfs: bool,
 }
 
 /// Files whose paths have no quotation marks.
@@ -86,37 +92,80 @@ pub async fn fetch_git(
 }
 
 pub(super) struct Fetch<'a> {
-    access: &'a GitAccess,
+    pub(super) access: &'a GitAccess,
     work: &'a Path,
-    /// The only one that gets what the client gave.
-    host: &'a str,
+    /// The outermost repository. Only its host gets what the client gave.
+    top: &'a GitAddress,
     /// Bytes that are checked out so far.
     bytes: AtomicU64,
 }
 
 impl<'f> Fetch<'f> {
     pub(super) fn new(address: &'f GitAddress, access: &'f GitAccess, work: &'f Path) -> Self {
-        Self { access, work, host: &address.host, bytes: AtomicU64::new(0) }
+        Self { access, work, top: address, bytes: AtomicU64::new(0) }
     }
 
     /// An empty repository whose remote is the address.
     pub(super) async fn open(&self, address: &GitAddress, tree: &Path) -> Result<Git, GitError> {
+        self.open_with(address, tree, &[]).await
+    }
+
+    async fn open_with(&self, address: &GitAddress, tree: &Path, options: &[&str]) -> Result<Git, GitError> {
         let dir = self.work.join(format!("git-{:016x}", rand::random::<u64>()));
         let mut git = Git::new(dir, tree.to_owned());
-        git.run(&["init", "-q", "--bare", "--template="]).await?;
+        git.run(&[&["init", "-q", "--bare", "--template="], options].concat()).await?;
         self.connect(address, &mut git).await?;
         self.access.max_bytes.into_iter().for_each(|bytes| git.limit(bytes));
         Ok(git)
     }
 
-    /// A small pack can hold files that fill a disk.
-    async fn check_size(&self, git: &Git, commit: &str) -> Result<(), GitError> {
+    /// Counts bytes before they are checked out.
+    pub(super) fn spend(&self, bytes: u64) -> Result<(), GitError> {
         let Some(limit) = self.access.max_bytes else { return Ok(()) };
-        let bytes = git.size_of(commit).await?;
         if self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes) > limit {
             return Err(GitError::TooLarge(limit));
         }
         Ok(())
+    }
+
+    /// The client's header, if this web server may get it. A repository cannot have it sent in the clear.
+    pub(super) fn authorization(&self, server: &GitAddress) -> Option<String> {
+        let is_safe = server.scheme == GitScheme::Https || self.top.scheme == GitScheme::Http;
+        if server.host == self.top.host && is_safe { self.access.authorization.clone() } else { None }
+    }
+
+    /// Fetches the address's commit into a new repository, which must have the hash function of the remote one.
+    async fn commit(&self, address: &GitAddress, tree: &Path) -> Result<(Git, String), GitError> {
+        let git = self.open(address, tree).await?;
+        let error = match fetch_commit(&git, address).await {
+            Err(error @ GitError::Failed(_)) => error,
+            fetched => return fetched.map(|commit| (git, commit)),
+        };
+        if !git.run(&["ls-remote", "origin"]).await.is_ok_and(|listed| listed.find('\t') == Some(SHA256_DIGITS)) {
+            return Err(error);
+        }
+        let git = self.open_with(address, tree, &["--object-format=sha256"]).await?;
+        fetch_commit(&git, address).await.map(|commit| (git, commit))
+    }
+
+    /// A submodule on the same host, by the protocol for which there are credentials. Its commit is pinned, so another
+    /// repository under that path cannot stand in for it.
+    fn other_way(&self, module: &GitAddress) -> Option<GitAddress> {
+        let top = self.top;
+        let (scheme, port, login) = match (top.scheme, module.scheme) {
+            _ if module.host != top.host => return None,
+            (GitScheme::Ssh, GitScheme::Https) | (GitScheme::Https, GitScheme::Ssh) => {
+                (top.scheme, top.port, top.login.clone())
+            }
+            // GitHub takes a deploy key for one repository only.
+            (GitScheme::Ssh, GitScheme::Ssh) if self.access.authorization.is_some() => {
+                (GitScheme::Https, None, String::new())
+            }
+            _ => return None,
+        };
+        let root = if top.path.starts_with('/') { "/" } else { "" };
+        let path = format!("{root}{}", module.path.trim_start_matches('/'));
+        Some(GitAddress { scheme, port, login, path, ..module.clone() })
     }
 
     /// Fetches a repository and its submodules.
@@ -127,20 +176,33 @@ impl<'f> Fetch<'f> {
         depth: usize,
     ) -> BoxFuture<'a, Result<Git, GitError>> {
         async move {
-            let git = self.open(address, tree).await?;
-            let commit = fetch_commit(&git, address).await?;
+            let (address, (git, commit)) = match (self.commit(address, tree).await, self.other_way(address)) {
+                (Err(error), Some(other)) if depth > 0 => {
+                    let fetched = self.commit(&other, tree).await.or(Err(error))?;
+                    (other, fetched)
+                }
+                (fetched, _) => (address.clone(), fetched?),
+            };
+            let address = &address;
             if !commit.starts_with(&address.commit.to_ascii_lowercase()) {
                 let text = format!("{address} has the commit {commit}, expected: {}", address.commit);
                 return Err(GitError::Invalid(text));
             }
-            self.check_size(&git, &commit).await?;
+            // A small pack can hold files that fill a disk.
+            if self.access.max_bytes.is_some() {
+                self.spend(git.size_of(&commit).await?)?;
+            }
             git.run(&["checkout", "-q", "--force", "--detach", &commit]).await?;
+            if self.access.fetches_lfs {
+                git_lfs::fetch(self, &git, address, tree).await?;
+            }
             for (path, module) in submodules(&git, address, &commit).await? {
                 if depth == MAX_DEPTH {
                     return Err(GitError::Invalid(format!("{address} has submodules in more than {MAX_DEPTH} levels")));
                 }
                 // git has made the directory, and all above it: the commit has them as such.
-                self.repository(&module, &tree.join(path), depth + 1).await?;
+                let fetched = self.repository(&module, &tree.join(&path), depth + 1).await;
+                fetched.map_err(|error| error.of_part(format!("the submodule {path}")))?;
             }
             Ok(git)
         }
@@ -150,7 +212,7 @@ impl<'f> Fetch<'f> {
     /// Lets git connect to the address, and to nothing else.
     async fn connect(&self, address: &GitAddress, git: &mut Git) -> Result<(), GitError> {
         let refused = |error: skep_engine::images::ImageError| GitError::Invalid(skep_proto::chain(&error));
-        let is_client_s = address.host == self.host;
+        let is_client_s = address.host == self.top.host;
         match address.scheme {
             GitScheme::Https | GitScheme::Http => {
                 let first = format!("{}{FIRST}", address.to_string().trim_end_matches('/'));
@@ -172,7 +234,7 @@ impl<'f> Fetch<'f> {
                     git.set("http.curloptResolve", format!("{}:{port}:{}", found.host, pinned.join(",")));
                 }
                 let login = (!address.login.is_empty()).then(|| basic(&address.login));
-                let given = self.access.authorization.clone().filter(|_| is_client_s);
+                let given = self.authorization(address);
                 // Not after a redirect to another host, nor to one that would send it in the clear.
                 let is_safe =
                     found.host == address.host && (found.scheme == address.scheme || found.scheme == GitScheme::Https);
@@ -199,14 +261,15 @@ impl<'f> Fetch<'f> {
                 };
                 let connection =
                     format!("-oBatchMode=yes -oConnectTimeout=15 -oHostName={pinned} '-oHostKeyAlias={name}'");
-                git.env("GIT_SSH_COMMAND", format!("ssh -F /dev/null -oLogLevel=ERROR {keys} {connection}"));
+                let ssh = format!("ssh -F /dev/null -oLogLevel=ERROR {keys} {connection}");
+                git.set("alias.over-ssh", format!("!{ssh} -p {port} --"));
+                git.env("GIT_SSH_COMMAND", ssh);
                 git.env("GIT_SSH_VARIANT", "ssh");
                 if let Some(agent) = self.access.ssh_agent.as_ref().filter(|_| is_client_s) {
                     git.env("SSH_AUTH_SOCK", agent.display().to_string());
                 }
                 git.allow("ssh");
-                let login = if address.login.is_empty() { "git" } else { &address.login };
-                git.set("remote.origin.url", address.to_string().replacen("ssh://", &format!("ssh://{login}@"), 1));
+                git.set("remote.origin.url", address.ssh_remote());
             }
             GitScheme::Git => {
                 let port = address.port.unwrap_or(address.scheme.port());
@@ -267,6 +330,10 @@ async fn submodules(git: &Git, address: &GitAddress, commit: &str) -> Result<Vec
     let mut found = Vec::new();
     for name in names {
         let (Some(path), Some(url)) = (value(&format!("{name}.path")), value(&format!("{name}.url"))) else { continue };
+        // git skips these too (gitmodules(5)).
+        if value(&format!("{name}.update")) == Some("none") {
+            continue;
+        }
         let entry = git.run(&["ls-tree", "-z", "--full-tree", commit, "--", path]).await?;
         let Some((pin, at)) =
             entry.trim_end_matches('\0').strip_prefix("160000 commit ").and_then(|e| e.split_once('\t'))
@@ -281,4 +348,24 @@ async fn submodules(git: &Git, address: &GitAddress, commit: &str) -> Result<Vec
         found.push((path.to_owned(), module.map_err(wrong)?));
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_stay_with_their_host_and_are_never_sent_in_the_clear() {
+        let address = |text| GitAddress::parse(text).unwrap();
+        let access = GitAccess { authorization: Some("token".into()), ..GitAccess::default() };
+        let top = address("ci@a.test:team/shop.git");
+        let fetch = Fetch::new(&top, &access, Path::new("/"));
+        let servers = ["https://a.test/lib", "http://a.test/lib", "https://b.test/lib"];
+        assert_eq!(servers.map(|server| fetch.authorization(&address(server)).is_some()), [true, false, false]);
+
+        let other = |module| fetch.other_way(&address(module));
+        assert_eq!(other("https://a.test/team/lib.git").unwrap().ssh_remote(), "ci@a.test:team/lib.git");
+        assert_eq!(other("git@a.test:team/lib.git").unwrap().to_string(), "https://a.test/team/lib.git");
+        assert_eq!(other("https://b.test/team/lib.git"), None);
+    }
 }

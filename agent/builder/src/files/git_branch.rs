@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use skep_dockerfile::GitAddress;
+use skep_proto::git::GitAddress;
 
 use super::git::{Fetch, GitAccess};
 use super::git_command::GitError;
@@ -18,15 +18,26 @@ pub struct Checkout {
 /// # Errors
 /// [`GitError`].
 pub async fn branch_head(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<String, GitError> {
+    Ok(find(address, access, work).await?.0)
+}
+
+/// The commit and the full name of the branch, or else of the tag with its name, as for `git clone --branch`.
+async fn find(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<(String, String), GitError> {
     let git = Fetch::new(address, access, work).open(address, work).await?;
-    let wanted = if address.reference.is_empty() { "HEAD" } else { &address.reference };
-    let listed = git.run(&["ls-remote", "origin", wanted]).await?;
-    let found = listed.lines().filter_map(|line| line.split_once('\t')).find(|(_, name)| *name == wanted);
-    let (commit, _) = found.ok_or_else(|| match wanted.strip_prefix("refs/heads/") {
-        Some(branch) => GitError::Invalid(format!("it has no branch {branch}")),
-        None => GitError::Invalid("it has no commit on its default branch: push one, or name a branch".to_owned()),
-    })?;
-    Ok(commit.to_owned())
+    let (names, missing) = match address.reference.strip_prefix("refs/heads/") {
+        // `^{}` is the commit of an annotated tag.
+        Some(name) => (
+            vec![address.reference.clone(), format!("refs/tags/{name}^{{}}"), format!("refs/tags/{name}")],
+            format!("it has no branch or tag {name}"),
+        ),
+        None => (vec!["HEAD".into()], "it has no commit on its default branch: push one, or name a branch".into()),
+    };
+    let arguments = Vec::from_iter(["ls-remote", "origin"].into_iter().chain(names.iter().map(String::as_str)));
+    let listed = git.run(&arguments).await?;
+    let entries = Vec::from_iter(listed.lines().filter_map(|line| line.split_once('\t')));
+    let found = names.iter().find_map(|wanted| entries.iter().find(|(_, name)| name == wanted));
+    let (commit, name) = found.ok_or(GitError::Invalid(missing))?;
+    Ok(((*commit).to_owned(), name.trim_end_matches("^{}").to_owned()))
 }
 
 /// Checks the branch out into the empty directory `tree`, with its submodules and without its history.
@@ -39,6 +50,8 @@ pub async fn fetch_branch(
     work: &Path,
     tree: &Path,
 ) -> Result<Checkout, GitError> {
+    let reference = if address.reference.is_empty() { String::new() } else { find(address, access, work).await?.1 };
+    let address = &GitAddress { reference, ..address.clone() };
     let git = Fetch::new(address, access, work).repository(address, tree, 0).await?;
     let described = git.run(&["log", "-1", "--format=%H%x00%an%x00%s", "HEAD"]).await?;
     let mut parts = described.trim_end().splitn(3, '\0').map(str::to_owned);

@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
 /// Limit on the output of one command that is kept, in bytes. A `.gitmodules` is far smaller.
-const MAX_OUTPUT: u64 = 4 << 20;
+pub(super) const MAX_OUTPUT: u64 = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum GitError {
@@ -22,11 +22,21 @@ pub enum GitError {
     /// What git wrote.
     #[error("{0}")]
     Failed(String),
+    /// Of a submodule, or a file of Git LFS.
+    #[error("{0}: {1}")]
+    Part(String, Box<GitError>),
     #[error("fetching a git repository: {0}")]
     Io(#[from] io::Error),
 }
 
 impl GitError {
+    pub(super) fn of_part(self, part: String) -> Self {
+        match self {
+            Self::Invalid(_) | Self::Failed(_) | Self::Part(..) => Self::Part(part, Box::new(self)),
+            Self::Missing | Self::TooLarge(_) | Self::Io(_) => self,
+        }
+    }
+
     /// Names the repository in what git wrote.
     pub(super) fn about(self, address: &impl std::fmt::Display) -> Self {
         match self {

@@ -1,5 +1,6 @@
 //! Downloads an archive for `docker import URL`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -106,8 +107,53 @@ pub async fn public_target(address: &str) -> Result<String, ImageError> {
     Ok(client.get(url).send().await.map_err(failed)?.url().to_string())
 }
 
+/// For several requests to addresses that a repository names, within the limits of [`download_public`].
+pub struct PublicClient(reqwest::Client);
+
+impl PublicClient {
+    /// It trusts these PEM certificates besides the node's.
+    ///
+    /// # Errors
+    /// [`ImageError::Invalid`] if they cannot be used.
+    pub fn new(certificates: &[u8]) -> Result<Self, ImageError> {
+        let added = reqwest::Certificate::from_pem_bundle(certificates);
+        let client = added.and_then(|added| builder(true).tls_certs_merge(added).build());
+        client.map(Self).map_err(|error| ImageError::Invalid(root_cause(&error)))
+    }
+
+    /// A GET, or with a body a POST. Returns the body of the answer.
+    ///
+    /// # Errors
+    /// As [`download`]. They name only the host, since the address may be signed.
+    pub async fn send(
+        &self,
+        address: &str,
+        headers: &BTreeMap<String, String>,
+        body: Option<String>,
+    ) -> Result<Upload, ImageError> {
+        let url = checked(address, true)?;
+        let host = url.host_str().unwrap_or_default().to_owned();
+        let request = match body {
+            Some(body) => self.0.post(url).body(body),
+            None => self.0.get(url),
+        };
+        let answer = headers.iter().fold(request, |request, (name, value)| request.header(name, value)).send().await;
+        let answer = answer.map_err(|e| ImageError::Registry(format!("{host}: {}", root_cause(&e.without_url()))))?;
+        if !answer.status().is_success() {
+            return Err(ImageError::Refused(format!("{host} answers with {}", answer.status())));
+        }
+        Ok(answer.bytes_stream().map(|chunk| chunk.map_err(|e| io::Error::other(root_cause(&e)))).boxed())
+    }
+}
+
 /// A client for one download.
 fn client(address: &str, is_public: bool) -> Result<(reqwest::Client, Url), ImageError> {
+    let url = checked(address, is_public)?;
+    let failed = |e| ImageError::Registry(format!("Get \"{address}\": {}", root_cause(&e)));
+    Ok((builder(is_public).build().map_err(failed)?, url))
+}
+
+fn checked(address: &str, is_public: bool) -> Result<Url, ImageError> {
     let url: Url = address.parse().map_err(|e| ImageError::Invalid(format!("invalid URL {address:?}: {e}")))?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err(ImageError::Invalid(format!("unsupported protocol scheme {:?}: use http or https", url.scheme())));
@@ -115,6 +161,10 @@ fn client(address: &str, is_public: bool) -> Result<(reqwest::Client, Url), Imag
     if is_public {
         check_host(&url).map_err(ImageError::Invalid)?;
     }
+    Ok(url)
+}
+
+fn builder(is_public: bool) -> reqwest::ClientBuilder {
     let redirects = Policy::custom(move |attempt| match attempt.previous().len() > MAX_REDIRECTS {
         true => attempt.error(format!("stopped after {MAX_REDIRECTS} redirects")),
         false => match check_host(attempt.url()) {
@@ -126,14 +176,11 @@ fn client(address: &str, is_public: bool) -> Result<(reqwest::Client, Url), Imag
     let builder = reqwest::Client::builder();
     // A proxy would resolve the names itself.
     let builder = if is_public { builder.no_proxy().dns_resolver(Arc::new(PublicNames)) } else { builder };
-    let client = builder
+    builder
         .redirect(redirects)
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
-        .build()
-        .map_err(|e| ImageError::Registry(format!("Get \"{address}\": {}", root_cause(&e))))?;
-    Ok((client, url))
 }
 
 async fn get(address: &str, is_public: bool) -> Result<RemoteArchive, ImageError> {

@@ -47,7 +47,7 @@ use tokio::sync::Semaphore;
 pub use assemble::{Draft, Hold, ImageLayer};
 pub use collect::{CollectPolicy, Collected};
 pub use commit::{LayerWriter, NewCommit};
-pub use download::{RemoteArchive, download, download_public, public_addresses, public_target};
+pub use download::{PublicClient, RemoteArchive, download, download_public, public_addresses, public_target};
 pub use error::{ImageError, StorageError};
 pub use import::Import;
 pub use instructions::apply_changes;

@@ -160,6 +160,20 @@ pub enum Aux {
     Pushed(Pushed),
 }
 
+/// Names the stack for which `POST /build` builds. The build then gets the stored logins, and its lines have
+/// [`BuildFact`]s.
+pub const STACK_HEADER: &str = "x-skep-stack";
+
+/// The key `skep` in a line of a build: what the line means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BuildFact {
+    /// A base image has `ONBUILD` instructions, which may read any file of the context.
+    Triggers,
+    /// The build has failed because a registry or a web server did not provide something.
+    Unavailable,
+}
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ErrorDetail {

@@ -8,6 +8,8 @@ use axum::{Json, Router};
 use serde_json::{Value, json};
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
+use skep_proto::model::stack::rights::{Right, RightKind};
+use skep_proto::percent;
 use skep_stack::StackLimit;
 use tower::ServiceExt;
 use url::form_urlencoded;
@@ -54,7 +56,7 @@ pub async fn answer(
         ("GET", ["skep", "logs" | "failures" | "load"]) => {}
         (_, ["skep", "stacks", stack, _, ..]) if limit.has(stack) => {}
         (_, ["skep", "stacks", stack, _, ..]) => {
-            return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.0.join(" or "))));
+            return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.stacks.join(" or "))));
         }
         // Clients ask for the names of the nodes of tasks.
         ("GET", ["nodes"]) => return Ok(Json([(); 0]).into_response()),
@@ -90,9 +92,8 @@ pub async fn answer(
             // The name may mean another one a moment later.
             path = [&["", kind, id.as_str()], rest].concat().join("/");
         }
-        ("GET", ["distribution", image, "json"])
-            if limit.owns_image(&image.replace("%3A", ":"), &*control.state())
-                && !image.replace("%3A", "").contains('%') => {}
+        ("GET", ["distribution", image @ .., "json"])
+            if percent::decode(&image.join("/")).is_some_and(|name| limit.owns_image(&name, &*control.state())) => {}
         ("POST", ["build"]) => query = build_query(&query, token, &limit, &*control.current_state().await?)?,
         _ => {
             return Err(forbidden(&format!("{method} {route}: it works with skep apply, and reads services and logs")));
@@ -125,9 +126,11 @@ fn build_query(query: &str, token: &str, limit: &StackLimit, state: &dyn Cluster
             (key, _) if BUILD_OPTIONS.contains(&key) => {}
             (_, "" | "0" | "null" | "[]" | "{}" | "default") => continue,
             ("networkmode", "none") | ("version", _) => {}
+            ("networkmode", name) if limit.allows(&Right::new(RightKind::Network, name)) => {}
+            ("remote" | "extrahosts", _) if limit.allows(&Right::downloads()) => {}
             ("t", name) if limit.owns_image(name, state) => {}
             ("t", name) => {
-                let prefixes = limit.0.join("- or ");
+                let prefixes = limit.stacks.join("- or ");
                 let advice = format!("begin it with {prefixes}-, and take one that no other stack has");
                 return Err(forbidden(&format!("the image name {name}: {advice}")));
             }

@@ -68,7 +68,7 @@ async fn answer(
     request.extensions_mut().insert(Peer::token(&token.name));
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
-            limited::answer(api, &*control, (&token.name, StackLimit(token.stacks.into())), request).await?
+            limited::answer(api, &*control, (&token.name, StackLimit::of_token(token.stacks)), request).await?
         }
         Role::Admin => api.oneshot(request).await.into_response(),
         Role::Operator | Role::Viewer => viewers.oneshot(request).await.into_response(),

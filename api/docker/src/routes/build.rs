@@ -18,7 +18,10 @@ use skep_backend::build::{
 };
 use skep_buildkit::BuildKit;
 use skep_docker_json::time::rfc3339;
+use skep_docker_json::types::image::STACK_HEADER;
 use skep_docker_json::types::system as json;
+use skep_proto::model::stack::rights::Right;
+use skep_stack::StackLimit;
 use tokio_util::sync::CancellationToken;
 
 use super::build_output::{ClassicClient, Line, lines};
@@ -70,10 +73,13 @@ async fn build(
     let session = pairs.iter().find(|(key, value)| key == "session" && !value.is_empty()).zip(buildkit);
     let session = session.map(|((_, id), buildkit)| buildkit.session_build(id));
     let mut query = BuildQuery::read(pairs)?;
-    if request.extensions().get::<skep_stack::StackLimit>().is_some() {
-        query.steps.entitlements.clear();
-        query.steps.forbids_downloads = true;
+    if let Some(limit) = request.extensions().get::<StackLimit>() {
+        if !limit.allows(&Right::host_network()) {
+            query.steps.entitlements.clear();
+        }
+        query.steps.forbids_downloads = !limit.allows(&Right::downloads());
     }
+    let has_facts = headers.contains_key(STACK_HEADER);
     let builder = builder(&local.engine)?;
     if let Some(session) = session {
         return Ok(build_session::build(session, running, query));
@@ -108,12 +114,16 @@ async fn build(
         biased;
         Some(line) = sent.next() => line,
         result = &mut work => match result {
+            Err(error) if has_facts && error.is_unavailable => {
+                return Ok(stream::ndjson(streams::iter([Line::failure(&error).with_fact()]).boxed()));
+            }
             Err(error) => return Err(error.into()),
             Ok(image) => return Ok(stream::ndjson(streams::iter(Line::success(&image)).boxed())),
         },
     };
     let lines = streams::once(async { first }).chain(sent).boxed();
-    Ok(stream::ndjson(if is_quiet { quiet(lines, work) } else { with_end(lines, work, Line::success) }))
+    let lines = if is_quiet { quiet(lines, work) } else { with_end(lines, work, Line::success) };
+    Ok(stream::ndjson(if has_facts { lines.map(Line::with_fact).boxed() } else { lines }))
 }
 
 type Work = BoxFuture<'static, Result<StoredImage, BuildError>>;

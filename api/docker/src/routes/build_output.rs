@@ -13,7 +13,9 @@ use futures_util::stream::BoxStream;
 use serde::Serialize;
 use skep_backend::BoxDuplex;
 use skep_backend::build::{BuildClient, BuildError, BuildErrorKind, InstructionProgress, StoredImage};
+use skep_docker_json::types::image::BuildFact;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::model::registry_auth::canonical;
 use skep_proto::reference::familiar;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -32,6 +34,10 @@ pub(super) struct Line {
     error_detail: Option<ErrorDetail>,
     #[serde(skip_serializing_if = "String::is_empty")]
     error: String,
+    #[serde(skip)]
+    fact: Option<BuildFact>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skep: Option<BuildFact>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -66,7 +72,13 @@ impl Line {
     pub(super) fn failure(error: &BuildError) -> Self {
         let message = classic_text(error);
         let detail = ErrorDetail { code: error.exit_code, message: message.clone() };
-        Self { error_detail: Some(detail), error: message, ..Self::default() }
+        let fact = error.is_unavailable.then_some(BuildFact::Unavailable);
+        Self { error_detail: Some(detail), error: message, fact, ..Self::default() }
+    }
+
+    /// Docker's clients get Docker's keys only.
+    pub(super) fn with_fact(self) -> Self {
+        Self { skep: self.fact, ..self }
     }
 
     /// Progress for a client with a session (moby `builder/builder-next`).
@@ -190,7 +202,7 @@ impl BuildClient for ClassicClient {
     }
 
     async fn credentials(&self, registry: &str) -> Result<Option<RegistryAuth>, BuildError> {
-        Ok(super::images::transfer::with_user_agent(self.credentials.get(registry).cloned(), &self.agent))
+        Ok(super::images::transfer::with_user_agent(self.credentials.get(&canonical(registry)).cloned(), &self.agent))
     }
 
     fn is_classic(&self) -> bool {
@@ -223,7 +235,10 @@ impl BuildClient for ClassicClient {
                 self.send(format!(" ---> {}\n", short(&image)));
             }
             InstructionProgress::Triggers(count) => {
-                self.send(format!("# Executing {count} build trigger{}\n", if count == 1 { "" } else { "s" }));
+                let text = format!("# Executing {count} build trigger{}\n", if count == 1 { "" } else { "s" });
+                self.lines.waiting.fetch_add(text.len(), Ordering::Relaxed);
+                // Fails if the client has left.
+                let _ = self.lines.sender.send(Line { fact: Some(BuildFact::Triggers), ..Line::text(text) });
             }
             InstructionProgress::StageEnd { image } => {
                 // Fails if the client has left.

@@ -11,6 +11,7 @@ use serde_json::Value;
 use skep_backend::build::{NoCache, StepOptions};
 use skep_buildkit::Output;
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::model::registry_auth::canonical;
 use skep_proto::reference::server_host;
 
 use crate::error::ApiError;
@@ -210,7 +211,7 @@ pub(super) fn credentials(headers: &HeaderMap) -> HashMap<String, RegistryAuth> 
         serde_json::from_slice::<Option<HashMap<String, Value>>>(&decoded).ok()?
     };
     let encode = |(server, value): (String, Value)| {
-        (server_host(&server).to_owned(), RegistryAuth(BASE64_URL_SAFE.encode(value.to_string())))
+        (canonical(server_host(&server)), RegistryAuth(BASE64_URL_SAFE.encode(value.to_string())))
     };
     read().unwrap_or_default().into_iter().map(encode).collect()
 }

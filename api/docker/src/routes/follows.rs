@@ -7,11 +7,14 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::StreamExt;
 use http::{HeaderMap, StatusCode};
+use serde::Deserialize;
+use skep_proto::model::follow::Retry;
 use skep_stack::follow::hook::{MAX_BYTES, Verifier};
 use skep_stack::follow::{self, FollowRequest, Followed, Following};
+use skep_stack::settings::{self, Settings, SettingsChange};
 
 use crate::error::ApiError;
-use crate::extract;
+use crate::extract::{self, Flag, Query};
 use crate::state::App;
 
 /// The beginning of the paths that need no token.
@@ -21,6 +24,8 @@ pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/follows", get(list))
         .route("/skep/follows/{stack}", post(start).delete(stop))
+        .route("/skep/follows/{stack}/retry", post(retry))
+        .route("/skep/follows/{stack}/settings", get(show_settings).post(change_settings))
         .route("/skep/hooks/{stack}", post(hook))
 }
 
@@ -38,9 +43,44 @@ async fn start(
     Ok(Json(follow::follow(&*app.control()?, &stack, request).await?))
 }
 
-/// `DELETE /skep/follows/{stack}`: deploys no further commit.
-async fn stop(app: App, Path(stack): Path<String>) -> Result<StatusCode, ApiError> {
-    follow::unfollow(&*app.control()?, &stack).await?;
+#[derive(Deserialize)]
+struct StopQuery {
+    #[serde(default)]
+    settings: Flag,
+}
+
+/// `DELETE /skep/follows/{stack}`: deploys no further commit. With `settings`, the variables and rights end too.
+async fn stop(app: App, Path(stack): Path<String>, Query(query): Query<StopQuery>) -> Result<StatusCode, ApiError> {
+    if !query.settings.0 {
+        follow::unfollow(&*app.control()?, &stack).await?;
+    } else if !settings::end(&*app.control()?, &stack).await? {
+        return Err(ApiError::not_found(format!("the stack {stack} has no repository, variables or rights")));
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/follows/{stack}/retry`: deploys the newest commit again (`skep stack retry`).
+async fn retry(
+    app: App,
+    Path(stack): Path<String>,
+    extract::Json(retry): extract::Json<Retry>,
+) -> Result<StatusCode, ApiError> {
+    follow::retry(&*app.control()?, &stack, retry).await?;
+    Ok(StatusCode::ACCEPTED)
+}
+
+/// `GET /skep/follows/{stack}/settings`: the names of the stack's variables, and its approved rights.
+async fn show_settings(app: App, Path(stack): Path<String>) -> Result<Json<Settings>, ApiError> {
+    Ok(Json(settings::show(&*app.control()?.current_state().await?, &stack)?))
+}
+
+/// `POST /skep/follows/{stack}/settings`: changes the stack's variables and rights.
+async fn change_settings(
+    app: App,
+    Path(stack): Path<String>,
+    extract::Json(change): extract::Json<SettingsChange>,
+) -> Result<StatusCode, ApiError> {
+    settings::change(&*app.control()?, &stack, &change).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -50,7 +90,8 @@ async fn hook(app: App, Path(stack): Path<String>, headers: HeaderMap, body: Bod
     let refusal =
         || ApiError::unauthorized("the request is not signed with the secret that `skep stack follow` printed");
     let control = app.control()?;
-    let mut verifier = Verifier::of(&*control.state(), &stack).ok_or_else(refusal)?;
+    let header = |name: &str| headers.get(name)?.to_str().ok();
+    let mut verifier = Verifier::of(&*control.state(), &stack, header).ok_or_else(refusal)?;
     let (mut parts, mut bytes) = (body.into_data_stream(), 0);
     while let Some(part) = parts.next().await {
         let part = part.map_err(|_| refusal())?;
@@ -60,7 +101,7 @@ async fn hook(app: App, Path(stack): Path<String>, headers: HeaderMap, body: Bod
         }
         verifier.update(&part);
     }
-    if !verifier.accepts(|name| headers.get(name)?.to_str().ok()) {
+    if !verifier.accepts() {
         return Err(refusal());
     }
     follow::wake(&*control, &stack).await?;

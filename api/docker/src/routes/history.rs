@@ -168,12 +168,12 @@ fn select(
 ) -> Result<HistoryQuery, ApiError> {
     let stacks = match (limit, stack) {
         (Some(Extension(limit)), Some(stack)) if !limit.has(&stack) => {
-            let own = limit.0.join(" or ");
+            let own = limit.stacks.join(" or ");
             let text = format!("this token is limited to stacks, and cannot use the stack {stack}: take {own}");
             return Err(ApiError::forbidden(text));
         }
         (_, Some(stack)) => vec![stack],
-        (Some(Extension(limit)), None) => limit.0.to_vec(),
+        (Some(Extension(limit)), None) => limit.stacks.to_vec(),
         (None, None) => Vec::new(),
     };
     let [since, until] = times.map(|text| parse_time(&text.unwrap_or_default()).map_err(ApiError::bad_request));

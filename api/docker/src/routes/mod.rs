@@ -4,6 +4,7 @@
 mod ancestors;
 pub(crate) mod backups;
 pub(crate) mod build;
+pub(crate) mod build_logins;
 mod build_output;
 mod build_query;
 mod build_session;

@@ -127,7 +127,12 @@ async fn update_config(
 
 /// `DELETE /configs/{id}` (Engine API, Config, "Delete a config").
 async fn remove_config(app: App, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    app.control()?.remove_config(&id).await?;
+    let control = app.control()?;
+    let config = control.config(&id).await;
+    control.remove_config(&id).await?;
+    if let Ok(config) = config {
+        skep_stack::settings::end_with_last_revision(&*control, &config.spec.annotations.labels).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -45,7 +45,7 @@ async fn apply(app: App, limit: Option<Extension<StackLimit>>, body: Body) -> Re
     let request: Request =
         serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;
     drop(bytes);
-    Ok(Json(stacks.apply(request).await?))
+    Ok(Json(stacks.apply(request).await.or_else(Answer::of_error)?))
 }
 
 #[derive(Deserialize)]

@@ -5,6 +5,7 @@
 //! Variables are interpolated, except in single quotes. A name without a value takes the caller's.
 
 use super::interpolate::{Interpolation, Variables};
+use super::variables::value_of;
 use crate::problem::{FileId, Problems, SourceLocation};
 use crate::text;
 
@@ -38,10 +39,8 @@ pub fn read_raw(file: FileId, text: &str, outer: &Variables, into: &mut Variable
         let location = SourceLocation { file, line: number + 1, column: 1 };
         if name.is_empty() || name.contains(char::is_whitespace) {
             problems.add(location, format!("{name:?} is not a valid name of a variable: a line is NAME=VALUE"));
-        } else if let Some(value) = value.or_else(|| outer.get(name).map(String::as_str))
-            && problems.spend(value.len(), location)
-        {
-            into.insert(name.to_owned(), value.to_owned());
+        } else if let Some(value) = value.map(str::to_owned).or_else(|| value_of(name, outer, location, problems)) {
+            into.insert(name.to_owned(), value);
         }
     }
 }
@@ -74,8 +73,8 @@ fn one(
         return end_of_line;
     }
     let Some(split) = split else {
-        if let Some(value) = outer.get(name).filter(|value| problems.spend(value.len(), location)) {
-            into.insert(name.to_owned(), value.clone());
+        if let Some(value) = value_of(name, outer, location, problems) {
+            into.insert(name.to_owned(), value);
         }
         return end_of_line;
     };

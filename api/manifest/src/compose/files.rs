@@ -221,7 +221,10 @@ fn content(
         Source::External => return None,
         Source::Content(text, location) => (text.into_bytes(), location),
         Source::Environment(name, location) => match variables.get(&name) {
-            Some(value) => (value.clone().into_bytes(), location),
+            Some(value) => {
+                problems.references_at(location).add(&name, Some(value));
+                (value.clone().into_bytes(), location)
+            }
             None => {
                 problems.add(location, format!("the {word} {key} is the variable {name}, which is not set: set it"));
                 return None;

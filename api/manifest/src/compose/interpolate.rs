@@ -12,6 +12,7 @@
 //!
 //! A word may contain variables and balanced braces. `$$` is a dollar sign, and so is a `$` without a variable name.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -70,8 +71,13 @@ impl<'a> Interpolation<'a> {
     /// Interpolates one text; empty after a problem.
     pub fn text(&self, text: &str, location: SourceLocation, problems: &mut Problems) -> String {
         let mut unset: Vec<String> = Vec::new();
-        let lookup = |name: &str| self.variables.get(name).or_else(|| self.others?.get(name)).map(String::as_str);
         let mut left = problems.budget();
+        let references = RefCell::new(problems.references_at(location));
+        let lookup = |name: &str| {
+            let value = self.variables.get(name).or_else(|| self.others?.get(name));
+            references.borrow_mut().add(name, value);
+            value.map(String::as_str)
+        };
         let result = substitute(text, &lookup, &mut unset, &mut left, 0);
         let spent = if result == Err(Failure::TooLong) { usize::MAX } else { problems.budget() - left };
         if !problems.spend(spent, location) {

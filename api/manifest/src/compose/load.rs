@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use super::Project;
 use super::interpolate::{Interpolation, Variables};
 use super::merge::{merge, merge_services, without_resets};
 use super::paths::{self, Base};
-use super::{Project, dotenv};
+use super::variables::EnvFile;
 use crate::decode::{entries, items, text as one_text, texts, unknown_key};
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{Disk, Document, MOST_FILES, Options};
@@ -109,26 +110,20 @@ impl Loader<'_> {
         let mut variables = Variables::new();
         let default = [directory.join(".env")];
         for path in files.unwrap_or(&default) {
-            let content = self.disk.read(path, dotenv::MAX_BYTES);
-            let content = match content.and_then(|bytes| dotenv::decode(bytes).map_err(std::io::Error::other)) {
-                Ok(content) => content,
-                Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::NotFound => continue,
+            let file = EnvFile { path, is_raw: false, named_at: SourceLocation::default() };
+            match file.read(self.disk, outer, &mut variables, self.problems) {
+                Ok(()) => {}
+                Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::NotFound => {}
                 // Like Compose, ignores a directory with this name.
-                Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::IsADirectory => continue,
+                Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::IsADirectory => {}
                 Err(error) => {
                     let file = self.problems.file(&path.display().to_string(), "");
                     self.problems.add(
                         SourceLocation { file, ..SourceLocation::default() },
                         format!("variables cannot be read: {error}"),
                     );
-                    continue;
                 }
-            };
-            if !self.problems.spend(content.len(), SourceLocation::default()) {
-                break;
             }
-            let file = self.problems.file(&path.display().to_string(), &content);
-            dotenv::read(file, &content, outer, &mut variables, self.problems);
         }
         variables.extend(outer.iter().map(|(k, v)| (k.clone(), v.clone())));
         variables

@@ -17,6 +17,7 @@ mod paths;
 mod service;
 mod settings;
 mod traefik;
+pub mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -83,11 +84,16 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     if !scope.options.is_swarm {
         service::update_defaults::add(&mut services);
     }
+    let mut directives = directives::read(top.services, &services, &project.inactive, scope);
+    let files = files.used(scope, problems);
+    if !scope.options.is_swarm {
+        directives.variables = Some(variables::used(top.services, &services, problems));
+    }
     Parts {
-        directives: directives::read(top.services, &services, &project.inactive, scope),
+        directives,
         networks: networks.specs(),
         external_networks: networks.external(),
-        files: files.used(scope, problems),
+        files,
         volumes,
         services,
         checkout,

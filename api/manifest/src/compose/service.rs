@@ -248,7 +248,7 @@ impl<'a> Reader<'a> {
             "build" if is_default(value) => {}
             "build" => {
                 let has_image = self.entry.value.get("image").is_some_and(|image| image.as_text().is_some());
-                self.build = image_build::read(field, has_image, problems);
+                self.build = image_build::read(field, has_image, self.names.variables, problems);
             }
             key => {
                 let of = |table: &[(&str, &'static str)]| {

@@ -48,7 +48,7 @@ mod token;
 mod top;
 pub mod volume;
 
-pub use apply::commit::{CommitFlags, apply_commit};
+pub use apply::commit::apply_commit;
 pub use connection::{Connection, block_on};
 use tasks::TaskFlags;
 

@@ -277,12 +277,7 @@ async fn revisions_of(client: &Client, stack: &str) -> anyhow::Result<Vec<Revisi
 }
 
 /// The request that returns a stack to a revision.
-pub(super) async fn rollback(
-    client: &Client,
-    stack: &str,
-    number: Option<u64>,
-    keep_secrets: bool,
-) -> anyhow::Result<Request> {
+async fn rollback(client: &Client, stack: &str, number: Option<u64>, keep_secrets: bool) -> anyhow::Result<Request> {
     let revisions = revisions_of(client, stack).await?;
     let found = match number {
         Some(number) => revisions.iter().find(|r| r.number == number),

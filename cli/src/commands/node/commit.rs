@@ -7,7 +7,7 @@ use clap::Args;
 use rustix::process::{Gid, Uid};
 use rustix::thread;
 use skep_client::client::Client;
-use skep_client::commands::{CommitFlags, apply_commit, block_on};
+use skep_client::commands::{apply_commit, block_on};
 use skep_daemon::repositories::{CHECKOUT, SOCKET};
 
 const NOBODY: u32 = 65534;
@@ -16,8 +16,6 @@ const NOBODY: u32 = 65534;
 pub struct ConfinedFlags {
     #[arg(long)]
     root: PathBuf,
-    #[command(flatten)]
-    commit: CommitFlags,
 }
 
 pub fn run(flags: ConfinedFlags) -> anyhow::Result<()> {
@@ -30,5 +28,5 @@ pub fn run(flags: ConfinedFlags) -> anyhow::Result<()> {
         thread::set_thread_uid(Uid::from_raw(NOBODY))
     };
     confine().context("confining the apply to its checkout")?;
-    block_on(apply_commit(flags.commit, &Client::new(format!("/{SOCKET}"))))
+    block_on(apply_commit(&Client::new(format!("/{SOCKET}"))))
 }

@@ -23,8 +23,10 @@ const UNKNOWN: [&str; 12] = [
 ];
 
 fn whole() -> Value {
-    let volume = |name: &str, options| json!({"Type": "volume", "Source": name,
-        "Target": format!("/{name}"), "VolumeOptions": options});
+    let volume = |name: &str, options| {
+        json!({"Type": "volume", "Source": name,
+        "Target": format!("/{name}"), "VolumeOptions": options})
+    };
     let container = json!({"Image": "x", "HostOptions": {"CpuShares": 512},
         "Privileges": {"Privileged": true,
             "Devices": [{"PathOnHost": "/dev/a", "PathInContainer": "/dev/a", "CgroupPermissions": "rw"}]},

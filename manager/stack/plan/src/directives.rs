@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_proto::digest::Digest;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::task::RestartCondition;
 
+use super::variables::VariableUse;
 use super::{Field, Fields, Observed, Plan, Step, Wanted};
 
 /// Services have their names in the cluster. An earlier manager ignores all of this.
@@ -20,6 +22,22 @@ pub struct Directives {
     /// Services whose file has no restart policy. They are restarted after failures only.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub default_restart: BTreeSet<String>,
+    /// `None` where it is not known, as in the revisions of 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub variables: Option<VariableUse>,
+    /// The builds of a deployment from git, by service.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub builds: BTreeMap<String, Built>,
+}
+
+/// An image, and what it was built from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Built {
+    pub inputs: Digest,
+    /// `inputs` covers the whole context, because a base image has `ONBUILD` instructions.
+    pub has_triggers: bool,
+    /// Of the image's manifest.
+    pub digest: String,
 }
 
 /// When the registry is asked what a service's tag stands for.
@@ -39,7 +57,18 @@ impl Directives {
 
     /// The part that a revision needs.
     pub(super) fn remembered(&self) -> Self {
-        Self { default_restart: self.default_restart.clone(), ..Self::default() }
+        Self {
+            default_restart: self.default_restart.clone(),
+            variables: self.variables.as_ref().map(VariableUse::remembered),
+            builds: self.builds.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether a revision with these needs no successor for the `next` ones. Variables that only one of them knows
+    /// are no reason.
+    pub fn has_inputs_of(&self, next: &Self) -> bool {
+        self.builds == next.builds && self.variables.iter().zip(&next.variables).all(|(own, next)| own == next)
     }
 }
 

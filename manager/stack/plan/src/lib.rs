@@ -19,6 +19,7 @@ pub mod object;
 mod observed;
 mod owner;
 mod text;
+pub mod variables;
 mod volumes;
 mod wanted;
 

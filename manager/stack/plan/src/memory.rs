@@ -31,6 +31,8 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
             whole.services.insert(name.clone(), plan.followed.get(name).unwrap_or(spec).clone());
             whole.origins.extend(origin("service", name, last));
             whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
+            whole.directives.builds.extend(last.directives.builds.get(name).map(|built| (name.clone(), built.clone())));
+            super::variables::keep(name, (last, wanted), &mut whole);
             if !plan.followed.contains_key(name) {
                 whole.unsettled.extend(last.unsettled.get(name).map(|paths| (name.clone(), paths.clone())));
             }

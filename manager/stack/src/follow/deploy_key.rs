@@ -15,6 +15,10 @@ pub fn public(follow: &Follow, stack: &str) -> Option<String> {
 
 /// The content of an identity file without a passphrase.
 pub fn private(follow: &Follow) -> Option<String> {
+    if !follow.source.ssh_key.0.is_empty() {
+        // ssh reads neither CRLF nor a last line without its end.
+        return Some(follow.source.ssh_key.0.replace('\r', "") + "\n");
+    }
     let (seed, public) = pair(follow)?;
     // Two equal numbers that check a passphrase, the key, an empty comment, and padding.
     let mut secret = [&[0; 8][..], &strings(&[TYPE, &public, &[&seed[..], &public].concat(), b""])].concat();

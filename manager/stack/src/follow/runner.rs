@@ -1,4 +1,5 @@
-//! The leader's part: it looks at each repository when that is due, deploys a new commit, and records the result.
+//! The leader's part. Two loops run for each stack, and share nothing but its document: one looks at the repository and
+//! decides which deployment is current, the other runs that one for as long as it is.
 //!
 //! A commit counts as deployed only once that is recorded. So the next leader repeats an interrupted deployment, which
 //! changes what is still missing and waits for the rest.
@@ -13,22 +14,24 @@ use skep_backend::state::{Changed, Followed, ObjectId};
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::Backend;
 use skep_operations::documents::change;
-use skep_proto::model::DocumentId;
 use skep_proto::model::document::Kind;
-use skep_proto::model::follow::{Commit, Deployment, Follow, NAME, Source};
-use skep_proto::text::clip;
-use tokio::sync::{Semaphore, watch};
+use skep_proto::model::follow::{Cause, Deployment, Follow, NAME, Source};
+use skep_proto::model::{DocumentId, Timestamp};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
+
+use super::deployment::{self, Failure, Head, Order, Report};
+use crate::sealed::Vault;
 
 /// Time between two looks for followed stacks while there is none.
 const IDLE: Duration = Duration::from_secs(2);
 /// Time between two looks at who leads.
 const TICK: Duration = Duration::from_millis(250);
-/// The longest pause after a repository could not be read.
-const RETRY: Duration = Duration::from_secs(60);
-/// Deployments at a time. Each may build images on the leader.
+/// Reports that are recorded in one write.
+const MAX_REPORTS: usize = 16;
+/// Deployments that fetch or build at a time.
 const MAX_PARALLEL: usize = 4;
 
 /// Reaches repositories, and applies their files.
@@ -38,18 +41,11 @@ pub trait Deployer: Send + Sync + 'static {
     /// Why the branch cannot be read.
     async fn head(&self, follow: &Follow) -> Result<Head, String>;
 
-    /// Deploys the branch, which may have moved beyond `head`. Returns the commit, and why it has failed.
+    /// Deploys the branch, which may have moved beyond the order's commit.
     ///
-    /// # Errors
-    /// Why it cannot be fetched, if that may pass.
-    async fn deploy(&self, stack: &str, follow: &Follow, head: &str) -> Result<(Commit, Option<String>), String>;
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Head {
-    pub commit: String,
-    /// See [`Follow::known_hosts`].
-    pub known_hosts: String,
+    /// # Cancel safety
+    /// A dropped call ends its builds. An apply that was accepted is the leader's, and continues.
+    async fn deploy(&self, follow: &Follow, order: Order, reports: mpsc::Sender<Report>) -> Result<(), Failure>;
 }
 
 /// The task of one stack, which ends when this is dropped.
@@ -106,7 +102,10 @@ impl Looker {
                 return;
             }
             let mut earlier = std::mem::take(&mut jobs);
-            for document in stored.iter().filter(|_| leads) {
+            if !leads {
+                continue;
+            }
+            for document in &stored {
                 let (stack, Ok(follow)) = (document.namespace().to_owned(), document.read::<Follow>()) else {
                     continue;
                 };
@@ -116,7 +115,9 @@ impl Looker {
                     let task = skep_io::task::spawn(self.clone().keep_current(stack.clone(), current));
                     Job { of, follow, _task: AbortOnDropHandle::new(task) }
                 });
-                job.follow.send_replace(follow);
+                if *job.follow.borrow() != follow {
+                    job.follow.send_replace(follow);
+                }
                 jobs.insert(stack, job);
             }
         }
@@ -127,79 +128,131 @@ impl Looker {
         control.managers().await.iter().any(|(id, manager)| manager.leader && Some(*id) == self.backend.node())
     }
 
-    async fn keep_current(self, stack: String, mut current: watch::Receiver<Follow>) {
+    async fn keep_current(self, stack: String, document: watch::Receiver<Follow>) {
+        tokio::join!(self.keep_looking(&stack, document.clone()), self.keep_deploying(&stack, document));
+    }
+
+    async fn keep_looking(&self, stack: &str, mut document: watch::Receiver<Follow>) {
         loop {
-            let (requests, pause) = match self.look(&stack).await {
-                Ok(follow) => (follow.served, pause(&follow)),
+            let mut follow = match self.look(stack).await {
+                Ok(follow) => follow,
                 Err(error) => {
-                    tracing::warn!(stack, %error, "the result of a deployment is not recorded; it is repeated");
-                    (u64::MAX, Some(IDLE))
+                    tracing::warn!(stack, %error, "a look at a repository is not recorded; it is repeated");
+                    sleep(IDLE).await;
+                    continue;
                 }
             };
-            let due = async {
-                match pause.and_then(|pause| Instant::now().checked_add(pause)) {
-                    Some(at) => sleep_until(at).await,
-                    None => std::future::pending().await,
+            let (start, looked_at) = (Instant::now(), self.now());
+            loop {
+                let due = deployment::pause(&follow, looked_at).and_then(|pause| start.checked_add(pause));
+                tokio::select! {
+                    () = sleep_until(due.unwrap_or(start)), if due.is_some() => break,
+                    Ok(()) = document.changed() => {}
+                    else => return,
                 }
-            };
-            tokio::select! {
-                () = due => {}
-                Ok(()) = async { current.wait_for(|follow| follow.requests > requests).await.map(drop) } => {}
+                // The channel may still have the document from before the look.
+                follow = self.stored(stack).unwrap_or(follow);
             }
         }
     }
 
     /// Returns the document as it is afterwards.
     async fn look(&self, stack: &str) -> Result<Follow, ControlError> {
-        let control = self.backend.control()?;
-        let stored = control.current_state().await?.document(&Follow::path(stack));
-        let before: Follow = stored.and_then(|stored| stored.read().ok()).ok_or_else(|| super::not_followed(stack))?;
-        let after = check(&*self.deployer, &self.slots, stack, before.clone(), &self.backend.clock).await;
-        if after == before {
-            return Ok(after);
+        let before = self.update(stack, |follow| follow).await?;
+        let head = self.deployer.head(&before).await;
+        self.update(stack, |follow| deployment::looked(follow, &before, head.clone(), self.now())).await
+    }
+
+    async fn keep_deploying(&self, stack: &str, mut document: watch::Receiver<Follow>) {
+        loop {
+            let begun = document.wait_for(|follow| follow.current.is_some()).await.map(|follow| attempt(&follow));
+            let Ok(own) = begun else { return };
+            let work = async {
+                while let Err(error) = self.deploy(stack, own).await {
+                    tracing::warn!(stack, %error, "the result of a deployment is not recorded; it is repeated");
+                    sleep(IDLE).await;
+                }
+                std::future::pending().await
+            };
+            // Its own end replaces it too.
+            let replaced = async { document.wait_for(|follow| attempt(follow) != own).await.is_ok() };
+            let is_followed: bool = tokio::select! {
+                never = work => never,
+                is_followed = replaced => is_followed,
+            };
+            if !is_followed {
+                return;
+            }
         }
+    }
+
+    async fn deploy(&self, stack: &str, own: Attempt) -> Result<(), ControlError> {
+        let mut slot = self.slots.acquire().await.ok();
+        let follow = self.update(stack, |follow| follow).await?;
+        let (Some(current), true) = (&follow.current, attempt(&follow) == own) else { return Ok(()) };
+        let (sender, mut receiver) = mpsc::channel(MAX_REPORTS);
+        let deploying = async { self.deployer.deploy(&follow, self.order(stack, &follow, current)?, sender).await };
+        let recording = async {
+            let mut reports = Vec::new();
+            while receiver.recv_many(&mut reports, MAX_REPORTS).await > 0 {
+                // Waiting for a release costs nothing.
+                if reports.iter().any(|report| matches!(report, Report::Accepted { .. })) {
+                    drop(slot.take());
+                }
+                self.record(stack, own, |follow| reports.iter().cloned().fold(follow, deployment::reported)).await?;
+                reports.clear();
+            }
+            Ok::<_, ControlError>(())
+        };
+        let (failure, ()) = tokio::try_join!(async { Ok(deploying.await.err()) }, recording)?;
+        self.record(stack, own, |follow| deployment::ended(follow, failure.clone(), self.now())).await
+    }
+
+    fn order(&self, stack: &str, follow: &Follow, current: &Deployment) -> Result<Order, Failure> {
+        let state =
+            self.backend.control().map_err(|error| Failure::new(Cause::Interrupted, error.to_string()))?.state();
+        Ok(Order {
+            stack: stack.to_owned(),
+            commit: current.commit.clone(),
+            files: follow.source.files.clone(),
+            no_build: follow.source.no_build,
+            flags: current.flags.clone().unwrap_or_default(),
+            vault: Vault::of(&*state, stack).map_err(|error| Failure::new(Cause::Refused, error.to_string()))?,
+            held: deployment::held(follow, super::replaced_by(&*state, stack, follow).is_some()),
+        })
+    }
+
+    /// Changes the document unless another deployment has replaced this one.
+    async fn record(
+        &self,
+        stack: &str,
+        own: Attempt,
+        next: impl Fn(Follow) -> Follow + Send + Sync,
+    ) -> Result<(), ControlError> {
+        self.update(stack, |follow| if attempt(&follow) == own { next(follow) } else { follow }).await.map(drop)
+    }
+
+    async fn update(&self, stack: &str, next: impl Fn(Follow) -> Follow + Send + Sync) -> Result<Follow, ControlError> {
         // A failure may be that of a manager which has lost its majority, and no fault of the commit.
         if !self.leads().await {
             return Err(ControlError::NoLeader);
         }
-        change(&*control, (stack, NAME), |now| Ok(merged(now.ok_or_else(|| super::not_followed(stack))?, &after))).await
+        let next = |stored: Option<Follow>| stored.map(&next).ok_or_else(|| super::not_followed(stack));
+        change(&*self.backend.control()?, (stack, NAME), next).await
+    }
+
+    fn stored(&self, stack: &str) -> Option<Follow> {
+        self.backend.control().ok()?.state().document(&Follow::path(stack))?.read().ok()
+    }
+
+    fn now(&self) -> Timestamp {
+        (self.backend.clock)()
     }
 }
 
-/// One look at a repository. Returns `follow` with its result.
-pub(super) async fn check(
-    deployer: &dyn Deployer,
-    slots: &Semaphore,
-    stack: &str,
-    mut follow: Follow,
-    clock: &skep_proto::model::Clock,
-) -> Follow {
-    let looked = async {
-        let Head { commit, known_hosts } = deployer.head(&follow).await?;
-        follow.known_hosts = known_hosts;
-        if follow.last.as_ref().is_none_or(|last| last.commit.id != commit) {
-            let _slot = slots.acquire().await;
-            let (commit, failure) = deployer.deploy(stack, &follow, &commit).await?;
-            follow.last = Some(Deployment { commit, at: clock(), failure });
-        }
-        Ok(())
-    };
-    let unreachable = looked.await.err().map(|why: String| clip(&why).to_owned());
-    Follow { served: follow.requests, unreachable, ..follow }
-}
+/// Identifies the deployment in progress. The number of an abandoned one may be used again.
+type Attempt = Option<(u64, Timestamp)>;
 
-/// Merges the result of a look with concurrent changes by clients.
-pub(super) fn merged(now: Follow, looked: &Follow) -> Follow {
-    if now.source != looked.source {
-        return now;
-    }
-    let Follow { served, unreachable, last, known_hosts, .. } = looked.clone();
-    let known_hosts = if now.known_hosts.is_empty() { known_hosts } else { now.known_hosts.clone() };
-    Follow { served, unreachable, last, known_hosts, ..now }
-}
-
-/// The time until the next look; `None` to wait for the webhook.
-pub(super) fn pause(follow: &Follow) -> Option<Duration> {
-    let interval = (follow.source.interval > 0).then(|| Duration::from_secs(follow.source.interval));
-    interval.into_iter().chain(follow.unreachable.as_ref().map(|_| RETRY)).min()
+fn attempt(follow: &Follow) -> Attempt {
+    follow.current.as_ref().map(|current| (current.number, current.at))
 }

@@ -1,15 +1,15 @@
-use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::FutureExt;
 use proptest::prelude::*;
-use skep_proto::model::follow::Commit;
-use skep_proto::model::{Clock, Timestamp};
-use tokio::sync::Semaphore;
+use skep_proto::digest::Digest;
+use skep_proto::model::Timestamp;
+use skep_proto::model::follow::{ApplyFlags, Cause, Commit, Phase};
 
+use super::deployment::{PATIENCE, ended, held, looked, pause, reported};
 use super::hook::Verifier;
-use super::runner::{check, merged, pause};
+use super::source::{changed, source};
 use super::*;
+use crate::fake::Fake;
 
 fn read(url: &str) -> Result<Source, String> {
     source(FollowRequest { url: url.into(), ..FollowRequest::default() })
@@ -43,15 +43,37 @@ fn addresses_and_files_of_the_manager_are_refused() {
     assert_eq!([with("a", "x&subdir=y"), with("a", "a..b"), with("-", "")], [false; 3]);
 }
 
+fn is_signed(secret: &str, body: &str, headers: &[(&str, &str)]) -> bool {
+    let header = |asked: &str| headers.iter().find(|(name, _)| *name == asked).map(|(_, value)| *value);
+    let mut verifier = Verifier::new(secret.into(), header);
+    body.as_bytes().chunks(5).for_each(|part| verifier.update(part));
+    verifier.accepts()
+}
+
+/// The test vector of the libraries of Standard Webhooks.
+#[test]
+fn a_hook_may_be_signed_with_the_signing_token() {
+    let secret = "31f290f6bf06298aab4f08d43c3f082cf648a362da2da4b0";
+    assert_eq!(hook::signing_token(secret).strip_prefix("whsec_"), Some("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"));
+    let headers = [
+        ("webhook-id", "msg_p5jXN8AQM9LWM0D4loKWxJek"),
+        ("webhook-timestamp", "1614265330"),
+        ("webhook-signature", "v1,AAAA v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="),
+    ];
+    assert_eq!([r#"{"test": 2432232314}"#, "{}"].map(|body| is_signed(secret, body, &headers)), [true, false]);
+}
+
 /// The example of GitHub's "Validating webhook deliveries".
 #[test]
 fn a_hook_needs_the_signature_of_its_body_or_the_secret() {
     let signature = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
-    let accepts = |body: &str, name: &str, value: &str| {
-        let mut verifier = Verifier::new("It's a Secret to Everybody".into());
-        body.as_bytes().chunks(5).for_each(|part| verifier.update(part));
-        verifier.accepts(|asked| (asked == name).then_some(value))
-    };
+    let secret = "It's a Secret to Everybody";
+    let accepts = |body: &str, name: &str, value: &str| is_signed(secret, body, &[(name, value)]);
+    let form = [("content-type", "application/x-www-form-urlencoded"), ("x-gitea-signature", signature)];
+    assert_eq!(
+        ["payload=Hello%2C+World%21", "payload=Hello"].map(|body| is_signed(secret, body, &form)),
+        [true, false]
+    );
     assert!(accepts("Hello, World!", "x-hub-signature-256", &format!("sha256={signature}")));
     assert!(accepts("Hello, World!", "x-gitea-signature", signature));
     assert!(accepts("", "x-gitlab-token", "It's a Secret to Everybody"));
@@ -71,56 +93,151 @@ fn the_deploy_key_follows_from_its_seed() {
     assert_eq!(deploy_key::public(&follow, "shop").unwrap(), format!("ssh-ed25519 {key} skep-shop"));
 }
 
-/// A branch whose commits fail if their id begins with `bad`.
-#[derive(Default)]
-struct Branch {
-    head: Mutex<Option<&'static str>>,
-    deployed: Mutex<Vec<String>>,
-}
-
-#[async_trait]
-impl Deployer for Branch {
-    async fn head(&self, _: &Follow) -> Result<Head, String> {
-        let commit = self.head.lock().unwrap().ok_or("no route to host")?.to_owned();
-        Ok(Head { commit, known_hosts: "first key".into() })
-    }
-
-    async fn deploy(&self, _: &str, _: &Follow, head: &str) -> Result<(Commit, Option<String>), String> {
-        self.deployed.lock().unwrap().push(head.into());
-        Ok((Commit { id: head.into(), ..Commit::default() }, head.starts_with("bad").then(|| "it crashes".into())))
-    }
-}
-
 #[test]
-fn each_commit_is_deployed_once_whatever_its_result() {
-    let (branch, clock): (_, Clock) = (Branch::default(), Arc::new(|| Timestamp(1)));
-    let source = read("git@git.example:a").unwrap();
-    let mut follow = with_source(None, &source, "");
-    let look = |follow: Follow, head| {
-        *branch.head.lock().unwrap() = head;
-        check(&branch, &Semaphore::new(1), "shop", follow, &clock).now_or_never().unwrap()
+fn options_that_are_not_given_stay_but_credentials_only_for_their_host() {
+    use FollowOption::*;
+    let old = Source { branch: "live".into(), is_admin: true, ..read("https://ci:pw@git.example/a").unwrap() };
+    let with = |url: &str| {
+        let keep = [Branch, Admin, Password].into_iter().chain(url.is_empty().then_some(Url)).collect();
+        changed(Some(&old), &FollowRequest { url: url.into(), interval: 9, keep, ..FollowRequest::default() }).unwrap()
     };
-    for head in [Some("a"), Some("a"), Some("bad"), None, Some("bad"), Some("a")] {
-        follow = look(follow, head);
-        // Without an interval only a repository that was out of reach is looked at again.
-        assert_eq!((follow.unreachable.is_some(), pause(&follow).is_some()), (head.is_none(), head.is_none()));
+    for url in ["", "https://git.example/a", "https://ci@git.example/a"] {
+        assert_eq!(with(url), Source { interval: 9, ..old.clone() }, "{url}");
     }
-    assert_eq!(*branch.deployed.lock().unwrap(), ["a", "bad", "a"]);
+    for url in ["https://other.example/a", "http://git.example/a"] {
+        assert_eq!(with(url), Source { branch: "live".into(), interval: 9, ..read(url).unwrap() });
+    }
+}
 
-    let again = with_source(Some(follow.clone()), &source, "");
-    assert_eq!(
-        (&again.deploy_key, &again.hook_secret, &*again.known_hosts),
-        (&follow.deploy_key, &follow.hook_secret, "first key")
-    );
-    look(again, Some("a"));
-    assert_eq!(branch.deployed.lock().unwrap().len(), 4, "following again deploys again");
-    assert_eq!(with_source(Some(follow), &read("git@other.example:a").unwrap(), "").known_hosts, "");
+/// A stack's document under a leader.
+struct Leader {
+    follow: Follow,
+    now: Timestamp,
+}
+
+impl Leader {
+    fn new() -> Self {
+        let follow = with_source(None, &read("git@git.example:a").unwrap(), &FollowRequest::default());
+        Self { follow, now: Timestamp(1) }
+    }
+
+    /// Whether a deployment begins.
+    fn look(&mut self, head: &str) -> bool {
+        let (before, head) = (self.follow.clone(), Head { commit: head.into(), known_hosts: "first key".into() });
+        self.follow = looked(before.clone(), &before, Ok(head), self.now);
+        self.follow.current != before.current
+    }
+
+    fn report(&mut self, report: Report) {
+        self.follow = reported(self.follow.clone(), report);
+    }
+
+    fn accept(&mut self, result: &str) {
+        self.report(Report::Result(Digest::of(result.as_bytes())));
+        self.report(Report::Accepted { apply: Some(1), revision: 1 });
+    }
+
+    fn end(&mut self, cause: Option<Cause>) {
+        self.follow = ended(self.follow.clone(), cause.map(|cause| Failure::new(cause, "planted")), self.now);
+    }
 }
 
 #[test]
-fn a_push_during_a_deployment_is_not_lost() {
-    let looked = Follow { requests: 1, served: 1, ..Follow::default() };
-    assert!(shown("shop", &merged(Follow { requests: 2, ..Follow::default() }, &looked)).is_pending);
+fn each_commit_is_deployed_once_and_again_on_request() {
+    let mut leader = Leader::new();
+    for (head, cause) in [("a", None), ("bad", Some(Cause::Release)), ("a", None)] {
+        assert!(leader.look(head) && !leader.look(head));
+        leader.end(cause);
+        assert!(!leader.look(head) && pause(&leader.follow, leader.now).is_none());
+    }
+    let old = leader.follow.clone();
+    let again = |url| with_source(Some(old.clone()), &read(url).unwrap(), &FollowRequest::default());
+    leader.follow = again("git@git.example:a");
+    let Follow { deploy_key, hook_secret, known_hosts, .. } = &leader.follow;
+    assert_eq!((deploy_key, hook_secret, &**known_hosts), (&old.deploy_key, &old.hook_secret, "first key"));
+    assert!(leader.look("a"));
+    assert_eq!(again("git@other.example:a").known_hosts, "");
+}
+
+#[test]
+fn an_unreadable_repository_is_tried_every_minute_and_a_push_during_a_look_is_not_lost() {
+    let Leader { follow, now } = Leader::new();
+    let next = |requests| pause(&looked(Follow { requests, ..follow.clone() }, &follow, Err("down".into()), now), now);
+    assert_eq!([next(1), next(2)], [Some(Duration::from_secs(60)), Some(Duration::ZERO)]);
+}
+
+#[test]
+fn a_revert_overtakes_a_release_and_is_not_taken_for_a_rolled_back_one() {
+    let mut leader = Leader::new();
+    leader.follow.source.interval = 60;
+    leader.look("a");
+    leader.accept("good");
+    leader.end(None);
+    leader.look("b");
+    leader.accept("bad");
+    assert_eq!(pause(&leader.follow, leader.now), Some(MIN_INTERVAL));
+    assert!(leader.look("revert"));
+    assert_eq!(held(&leader.follow, true), None);
+}
+
+#[test]
+fn the_result_of_a_replaced_or_failed_release_is_held_until_a_retry() {
+    for cause in [None, Some(Cause::Release)] {
+        let (mut leader, result) = (Leader::new(), Some(Digest::of(b"one")));
+        leader.look("a");
+        leader.accept("one");
+        leader.end(cause.clone());
+        for commit in ["b", "c"] {
+            leader.look(commit);
+            assert_eq!([held(&leader.follow, true), held(&leader.follow, false)], [result, cause.as_ref().and(result)]);
+            leader.report(Report::Phase(Phase::Held));
+            leader.end(None);
+            assert_eq!(leader.follow.last.as_ref().unwrap().cause, cause);
+        }
+        leader.follow.retry = Some(Retry::default());
+        assert!(leader.look("c") && held(&leader.follow, true).is_none());
+    }
+}
+
+#[test]
+fn a_missing_image_is_waited_for_but_not_forever() {
+    let mut leader = Leader::new();
+    let start = leader.now;
+    while leader.look("a") {
+        leader.end(Some(Cause::Images { services: Vec::new() }));
+        assert!(!leader.look("a") && leader.now.since(start) < 2 * PATIENCE);
+        leader.now = leader.now.after(pause(&leader.follow, leader.now).unwrap_or_default());
+    }
+    assert!(leader.now.since(start) >= PATIENCE);
+}
+
+#[test]
+fn consent_holds_for_the_commit_that_the_user_saw() {
+    let has_consent = |head: &str, fetched: &str| {
+        let mut leader = Leader::new();
+        let flags = ApplyFlags { force: true, ..ApplyFlags::default() };
+        leader.follow.retry = Some(Retry { commit: "a".into(), flags });
+        leader.look(head);
+        leader.report(Report::Fetched(Commit { id: fetched.into(), ..Commit::default() }));
+        let flags = leader.follow.current.clone().unwrap().flags;
+        assert!(leader.look("next") && leader.follow.current.unwrap().flags.is_none());
+        flags.unwrap().force
+    };
+    assert_eq!([has_consent("a", "a"), has_consent("b", "b"), has_consent("a", "b")], [true, false, false]);
+}
+
+#[test]
+fn a_viewer_reads_the_cause_and_nothing_of_the_files() {
+    let mut leader = Leader::new();
+    leader.look("a");
+    leader.report(Report::Plan("planted".into()));
+    leader.report(Report::Warnings(vec!["planted".into()]));
+    leader.end(Some(Cause::Rights { rights: ["label:a=planted".parse().unwrap()].into() }));
+    let whole = serde_json::json!(shown(&Fake::default(), "shop", &leader.follow));
+    let visible = skep_docker_json::visible::show("Following", whole).to_string();
+    assert!(!visible.contains("planted"), "{visible}");
+    let last = serde_json::from_str::<Following>(&visible).unwrap().last.unwrap();
+    assert!(last.failure.is_some() && matches!(last.cause, Some(Cause::Rights { .. })));
 }
 
 proptest! {

@@ -12,6 +12,7 @@ use skep_backend::state::ClusterState;
 use skep_plan::Fields;
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::service::{FailureAction, UpdateState};
+use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
 use skep_proto::model::{Document, NetworkSpec, Service, ServiceSpec, Timestamp};
 
@@ -210,7 +211,7 @@ fn restore(state: &dyn ClusterState, one: &StoredRelease, mut spec: ServiceSpec,
         let was_removed = !one.release.services.contains_key(&spec.annotations.name);
         return was_removed.then_some(Step::RestoreService { present: None, spec, has_completed });
     };
-    spec.keep_storage_in_rollback(&present.spec);
+    spec.inherit_storage(&present.spec, Rewrite::Rollback);
     let differs = Fields::of(&spec) != Fields::of(&observe::with_network_names(&present.spec, state));
     let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
     (differs && is_untouched(one, &present)).then_some(step)

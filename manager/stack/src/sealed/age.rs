@@ -39,14 +39,18 @@ struct Stanza {
     body: Vec<u8>,
 }
 
-/// Whether the content begins like a file of age.
+/// Whether the content is a file of age, whole or damaged.
 pub fn is_age(content: &[u8]) -> bool {
-    content.starts_with(VERSION.as_bytes()) || without_mark(content).trim_ascii_start().starts_with(BEGIN.as_bytes())
+    content.starts_with(VERSION.as_bytes())
+        || text(content).is_some_and(|text| text.starts_with(BEGIN) || text.starts_with(VERSION))
 }
 
-/// Editors on Windows add a byte order mark.
-fn without_mark(content: &[u8]) -> &[u8] {
-    content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content)
+/// The text without what editors and shells add: UTF-16, a byte order mark, indentation, and lines of comments.
+fn text(content: &[u8]) -> Option<String> {
+    let text = skep_manifest::compose::dotenv::decode(content.to_vec()).ok()?;
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    // Base64 may begin with `//`, but has no space.
+    Some(lines.filter(|line| !line.starts_with(['#', ';']) && !line.starts_with("// ")).collect())
 }
 
 /// An armored file. `note` is a further stanza, which other readers skip; its words are printable ASCII.
@@ -149,8 +153,16 @@ impl Encrypted {
 
 /// Any white space between the markers is skipped, since editors and YAML change line ends and indentation.
 fn unarmored(content: &[u8]) -> Option<Vec<u8>> {
-    let text = std::str::from_utf8(without_mark(content)).ok()?.trim().strip_prefix(BEGIN)?.strip_suffix(END)?;
+    let whole = text(content)?;
+    let text = whole.strip_prefix(BEGIN)?.strip_suffix(END)?;
     BASE64_STANDARD.decode(text.split_ascii_whitespace().collect::<String>()).ok()
+}
+
+/// A file of age in the middle of other text.
+pub fn embedded(content: &[u8]) -> Option<Encrypted> {
+    let text = text(content)?;
+    let (armor, _) = text.split_once(BEGIN)?.1.split_once(END)?;
+    Encrypted::parse(format!("{BEGIN}{armor}{END}").as_bytes()).ok()
 }
 
 /// HKDF-SHA-256 (RFC 5869).

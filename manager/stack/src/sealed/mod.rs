@@ -4,6 +4,7 @@
 mod age;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
@@ -19,6 +20,7 @@ use x25519_dalek::{PublicKey, StaticSecret};
 
 use crate::{Request, StackError};
 use age::{AgeError, Encrypted};
+pub use variables::Vault;
 
 /// The name of the cluster's key.
 const KEY: &str = "age";
@@ -70,7 +72,7 @@ fn identity(key: &SealingKey, stack: &str) -> StaticSecret {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Opened {
     pub refusals: Vec<Refusal>,
-    pub warnings: Vec<String>,
+    pub omissions: Vec<String>,
 }
 
 /// Replaces the encrypted secrets of a request by their content.
@@ -81,6 +83,12 @@ pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
     let files = request.wanted.files.iter().zip(&mut request.contents);
     for (file, content) in files.filter_map(|(file, content)| Some((file, &mut content.as_mut()?.data.0))) {
         if !age::is_age(content) {
+            let is_own =
+                |inner: Encrypted| matches!(&key, Some(Ok(key)) if inner.decrypt(&identity(key, stack)).is_ok());
+            if file.kind == FileKind::Secret && age::embedded(content).is_some_and(is_own) {
+                let name = &file.key;
+                opened.omissions.push(format!("the secret {name} stays encrypted: remove the text around its markers"));
+            }
             continue;
         }
         let parsed = Encrypted::parse(content);
@@ -105,9 +113,10 @@ pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
                 (_, Some(_)) => "it is for another cluster, or its header is damaged".to_owned(),
                 (_, None) => {
                     let name = &file.key;
-                    opened
-                        .warnings
-                        .push(format!("the secret {name} is encrypted for another key, and stays encrypted"));
+                    opened.omissions.push(format!(
+                        "the secret {name} is encrypted for another key, and stays encrypted: use `skep secret encrypt \
+                         --stack {stack}`, or declare it as a config if the container opens it"
+                    ));
                     continue;
                 }
             },

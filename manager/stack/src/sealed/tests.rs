@@ -1,8 +1,12 @@
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use skep_backend::stacks::Draft;
 use skep_backend::state::testing::World;
+use skep_manifest::reader::VariableFile;
+use skep_manifest::{Disk, Input, Options};
 use skep_plan::{FileWanted, Wanted};
 
 use super::*;
@@ -29,6 +33,61 @@ fn a_file_of_age_is_opened_however_it_was_saved() {
 }
 
 #[test]
+fn neither_utf16_nor_comments_hide_a_file() {
+    let file = include_str!("testdata/by-age.txt");
+    let wide = Vec::from_iter(format!("\u{feff}{file}").encode_utf16().flat_map(u16::to_le_bytes));
+    for saved in [wide, format!("# the database\n\n{file}# end\n").into_bytes()] {
+        assert!(is_encrypted(&saved));
+        assert_eq!(Encrypted::parse(&saved).unwrap().decrypt(&example()).unwrap(), b"hunter2\n");
+    }
+}
+
+/// A commit with one file beside its Compose file.
+struct Commit(Vault, &'static str, String);
+
+impl Disk for Commit {
+    fn read(&self, path: &Path, _: usize) -> io::Result<Vec<u8>> {
+        if path.ends_with(self.1) { Ok(self.2.clone().into()) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    fn read_variables(&self, path: &Path) -> io::Result<VariableFile> {
+        self.0.read(self, path, Path::new("/shop"))
+    }
+}
+
+#[test]
+fn variables_come_from_encrypted_files_and_from_the_stack_and_no_error_quotes_them() {
+    let mut world = World::new(&["m1"]);
+    world.documents.push(Arc::new(Draft::create("", KEY, &key("this")).into_document()));
+    let sealed = |stack, text: &str| Recipient::new(stack, &identity(&key("this"), stack)).encrypt(text.as_bytes());
+    let read = |keys: &str, (name, content), stored: Option<&str>| {
+        let mut vault = Vault::of(&world, "shop").unwrap();
+        vault.variables.extend(stored.map(|value| ("A".to_owned(), value.to_owned())));
+        let text = format!("services: {{web: {{image: x, {keys}}}}}");
+        let options = Options { directory: "/shop".into(), ..Options::default() };
+        let input = Input { name: "compose.yml".into(), text, directory: "/shop".into() };
+        match skep_manifest::read(&[input], &options, &Commit(vault, name, content)) {
+            Ok(stack) => stack.parts.services[0].spec.task.containers[0].env.join(" "),
+            Err(problems) => problems.to_string(),
+        }
+    };
+    for (keys, name) in [
+        ("environment: [A]", ".env"),
+        ("environment: [A]", ".env.age"),
+        ("env_file: app.env", "app.env.age"),
+        ("env_file: app.age", "app.age"),
+    ] {
+        assert_eq!(read(keys, (name, sealed("shop", "A=1")), None), "A=1");
+        assert!(read(keys, (name, sealed("blog", "A=1")), None).contains("for another key"));
+        let said = read(keys, (name, sealed("shop", "A=1\nB='x'planted")), None);
+        assert!(said.contains(":2:1: this line") && !said.contains("planted"), "{said}");
+    }
+    assert_eq!(read("env_file: .env", ("none", String::new()), Some("$2")), "A=$2");
+    assert_eq!(read("env_file: .env", (".env", "A=1\nB=1".into()), Some("2")), "A=2 B=1");
+    assert!(read("env_file: app.env", ("none", String::new()), Some("2")).contains("cannot be read"));
+}
+
+#[test]
 fn content_of_any_length_survives() {
     for length in [0, 1, 65_535, 65_536, 65_537, 131_072] {
         let plain = vec![7; length];
@@ -45,8 +104,8 @@ fn opened(stack: &str, kind: FileKind, content: &str) -> String {
     let content = FileContent { labels: [].into(), template_driver: None, data: Base64(content.into()) };
     let wanted = Wanted { name: stack.into(), files: vec![file], ..Wanted::default() };
     let mut request = Request { wanted, contents: vec![Some(content)], ..Request::default() };
-    let Opened { refusals, warnings } = open(&mut request, &world);
-    let mut messages = refusals.into_iter().map(|refusal| refusal.message).chain(warnings);
+    let Opened { refusals, omissions } = open(&mut request, &world);
+    let mut messages = refusals.into_iter().map(|refusal| refusal.message).chain(omissions);
     messages.next().unwrap_or_else(|| String::from_utf8(request.contents.remove(0).unwrap().data.0).unwrap())
 }
 
@@ -62,6 +121,7 @@ fn only_its_cluster_opens_a_secret_and_only_for_its_stack() {
     for (stack, kind, file, reason) in [
         ("blog", FileKind::Secret, of("this"), "it is for the stack shop"),
         ("shop", FileKind::Secret, of("other"), "it is for another cluster"),
+        ("shop", FileKind::Secret, format!("Note\n{}", of("this")), "remove the text around"),
         ("shop", FileKind::Config, of("this"), "declare it as a secret"),
         ("shop", FileKind::Secret, of("this").replacen('\n', "\nA", 2), "it is damaged"),
         ("shop", FileKind::Secret, include_str!("testdata/by-age.txt").into(), "stays encrypted"),

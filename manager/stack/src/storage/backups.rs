@@ -81,10 +81,8 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
 
 /// The warnings for the volumes that a client adds to one service.
 pub async fn empty_starts(spec: &ServiceSpec, before: Option<&ServiceSpec>, control: &dyn ControlPlane) -> Vec<String> {
-    let new_in = |spec: &ServiceSpec| {
-        let services = [(spec.annotations.name.clone(), spec.clone())].into();
-        new_volumes(&Wanted { services, ..Wanted::default() }, &*control.state())
-    };
-    let added = &new_in(spec) - &before.map(new_in).unwrap_or_default();
-    warnings(added, control).await
+    let services = [(spec.annotations.name.clone(), spec.clone())].into();
+    let mut added = new_volumes(&Wanted { services, ..Wanted::default() }, &*control.state());
+    added.retain(|name, _| !before.is_some_and(|before| before.mounts().any(|mount| mount.source == *name)));
+    find(added, control).await.iter().map(EmptyStart::text).collect()
 }

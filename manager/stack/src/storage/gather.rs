@@ -1,12 +1,11 @@
 //! Collects the facts for [`resolve`] from nodes and registries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
-use skep_docker_json::credentials::Credentials;
 use skep_io::thread::Workers;
 use skep_operations::Backend;
 use skep_plan::checkout::FileIdentity;
@@ -143,14 +142,12 @@ impl Resolver<'_> {
     ) -> BTreeMap<String, Option<Vec<String>>> {
         let mut found = BTreeMap::new();
         if let Some(backend) = self.backend {
-            let credentials = Credentials::from_header(&request.user_credentials);
-            let of_stack = [(skep_proto::labels::STACK_LABEL.to_owned(), request.wanted.name.clone())].into();
-            let search = |image: String| {
-                let auth = credentials.as_ref().and_then(|credentials| credentials.for_image(&image));
-                let auth = backend.registry_auth(&of_stack, &image, auth);
+            let search = |(image, service): (String, String)| {
+                let auth = crate::credentials::for_image(request, &service, &image, &*self.state);
                 async move { backend.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
             };
-            let distinct: BTreeSet<String> = images.values().cloned().collect();
+            let mut distinct = BTreeMap::from_iter(images.clone().into_iter().map(|(service, image)| (image, service)));
+            distinct.retain(|image, _| !request.is_unbuilt(image));
             let answers: Vec<_> = stream::iter(distinct).map(search).buffer_unordered(PARALLEL).collect().await;
             found.extend(answers.into_iter().flatten());
         }

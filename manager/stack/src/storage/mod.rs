@@ -17,7 +17,7 @@
 //! [`Facts`], and `backups` the targets.
 
 mod ambiguous;
-mod backups;
+pub mod backups;
 mod containers;
 mod empty_start;
 mod gather;

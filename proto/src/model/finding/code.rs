@@ -180,9 +180,9 @@ codes! {
     }
     "Stacks, settings and stored documents" {
         /// The [repository](git.md) that a stack follows cannot be read.
-        RepositoryUnreadable(Stack): "warning",
-        /// Deploying a commit has failed, and is not tried again.
-        CommitNotDeployed(Stack): "failed",
+        RepositoryUnreadable(Stack): "warning; failed after 15 minutes",
+        /// Deploying a commit has failed.
+        CommitNotDeployed(Stack): "failed; a warning for 15 minutes while it is tried again",
         /// A label or annotation has a [mistake](settings.md#mistakes).
         SettingInvalid(Service, Node, Document): "warning; failed if it leaves a route open",
         /// A [stored document](troubleshoot.md#stored-documents) cannot be read.

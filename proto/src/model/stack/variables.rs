@@ -1,6 +1,8 @@
-//! The variables of a stack's files.
+//! The variables that a stack stores for its files.
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Variables {}
+use crate::model::repository::Confidential;
+
+/// By name. Only deployments from git read them; no API returns a value.
+pub type Variables = BTreeMap<String, Confidential>;

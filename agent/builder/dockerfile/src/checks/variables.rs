@@ -7,7 +7,8 @@ use super::{MAX_WARNINGS, Surroundings, add};
 use crate::instruction::{Instruction, Kind};
 use crate::stages::{Dockerfile, Stage};
 use crate::words::nearest;
-use crate::{Expander, GitAddress, Lines, Warning};
+use crate::{Expander, Lines, Warning};
+use skep_proto::git::GitAddress;
 use skep_proto::path::clean_relative;
 
 /// Names that are compared with an undefined one, for a suggestion.

@@ -99,16 +99,45 @@ impl Registries {
         question: impl Fn(Session) -> F,
     ) -> Result<T, ImageError> {
         for mirror in self.sources(reference).flatten() {
-            let answer = match self.session_with(reference, Some(mirror.clone()), Caller::parse(auth)?).await {
-                Ok(session) => question(session).await,
-                Err(error) => Err(error),
-            };
-            match answer {
+            match self.ask_source(reference, Some(mirror.clone()), auth, &question).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => pull::log_mirror(&mirror, reference, &error),
             }
         }
-        question(self.session_with(reference, None, Caller::parse(auth)?).await?).await
+        self.ask_source(reference, None, auth, &question).await
+    }
+
+    /// Asks one source, with each of the credentials until the registry accepts one. An error names the refused ones.
+    async fn ask_source<T, F: Future<Output = Result<T, ImageError>>>(
+        &self,
+        reference: &Reference,
+        mirror: Option<Mirror>,
+        auth: Option<&RegistryAuth>,
+        question: impl Fn(Session) -> F,
+    ) -> Result<T, ImageError> {
+        let mut caller = Caller::parse(auth)?;
+        let candidates = match (auth, &mirror) {
+            (Some(auth), None) => auth.candidates(),
+            _ => Vec::new(),
+        };
+        let mut others = candidates.iter().skip(1);
+        loop {
+            let mut answer = match self.session_with(reference, mirror.clone(), caller.clone()).await {
+                Ok(session) => question(session).await,
+                Err(error) => Err(error),
+            };
+            let Err(ImageError::Unauthorized(text) | ImageError::AccessDenied(text)) = &mut answer else {
+                return answer;
+            };
+            let Some((next, _)) = others.next() else {
+                let origins = Vec::from_iter(candidates.iter().map(|(_, origin)| origin.as_str())).join(", ");
+                if !origins.is_empty() {
+                    text.push_str(&format!(" (refused: {origins}; `skep registry login` stores a new password)"));
+                }
+                return answer;
+            };
+            caller.credentials = Caller::parse(Some(next))?.credentials;
+        }
     }
 
     /// Opens a session with the reference's registry or a mirror of it: detects its transport and authentication, and

@@ -21,7 +21,6 @@ use super::super::peers::{BlobBeginning, PulledDocuments};
 use super::super::platform::{Platform, choose};
 use super::super::{Images, Limits};
 use super::Session;
-use super::auth::Caller;
 use super::fetch::FoundManifest;
 use super::mirror::Mirror;
 use super::report::{Reporter, reported};
@@ -95,11 +94,8 @@ impl Images {
     ) -> Result<Plan, ImageError> {
         loop {
             let mirror = sources.next().expect("the last source is the registry, whose result is returned");
-            let planned = async {
-                let session = self.0.registries.session_with(reference, mirror.clone(), Caller::parse(auth)?).await?;
-                self.plan_pull(session, reference.clone(), platform).await
-            };
-            match (planned.await, mirror) {
+            let plan = |session| self.plan_pull(session, reference.clone(), platform);
+            match (self.0.registries.ask_source(reference, mirror.clone(), auth, plan).await, mirror) {
                 (Err(error), Some(mirror)) => log_mirror(&mirror, reference, &error),
                 (result, _) => return result,
             }

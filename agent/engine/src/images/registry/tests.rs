@@ -249,6 +249,26 @@ async fn private_repositories_need_correct_credentials() {
 }
 
 #[tokio::test]
+async fn the_next_credentials_are_tried_after_a_refusal_and_the_refused_ones_are_named() {
+    use skep_proto::model::registry_auth;
+    use skep_proto::model::repository::Confidential;
+    for login in [Login::Basic, Login::Bearer] {
+        let (world, registry, _) = setup(login, Faults::default()).await;
+        let reference = format!("{}/app:1", registry.address);
+        let with_stored = |password: &str| {
+            let (registry, password) = (registry.address.clone(), Confidential(password.into()));
+            let stored = registry_auth::Login { stack: String::new(), registry, user: "user".into(), password };
+            let old = auth(r#"{"username":"user","password":"old"}"#);
+            registry_auth::Logins { logins: vec![stored] }.for_image(&[].into(), &reference, Some(old))
+        };
+        let refused = pull(&world, &reference, with_stored("guess").as_ref()).await.unwrap_err().to_string();
+        assert!(refused.contains("refused: the credentials that a client sent, the login of the cluster"), "{refused}");
+        world.images.distribution(&reference, with_stored("secret").as_ref()).await.unwrap();
+        pull(&world, &reference, with_stored("secret").as_ref()).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn anonymous_access_to_a_private_repository_is_denied_in_dockers_words() {
     let (world, registry, _) = setup(Login::Basic, Faults::default()).await;
     let name = format!("{}/app", registry.address);

@@ -7,7 +7,8 @@ use skep_proto::model::{Annotations, ContainerSpec};
 use skep_proto::template::task;
 
 use crate::Problems;
-use crate::compose::{Names, dotenv};
+use crate::compose::Names;
+use crate::compose::variables::{EnvFile, value_of};
 use crate::decode::{boolean, entries, text, unknown_key};
 use crate::problem::SourceLocation;
 use crate::yaml::{Node, Value};
@@ -25,9 +26,7 @@ pub fn lines(
     if let Some(node) = environment {
         for (name, value, location) in pairs(node, problems) {
             locations.insert(name.clone(), location);
-            let mut outer =
-                || names.variables.get(&name).filter(|value| problems.spend(value.len(), location)).cloned();
-            match value.or_else(&mut outer) {
+            match value.or_else(|| value_of(&name, names.variables, location, problems)) {
                 Some(value) => drop(variables.insert(name, value)),
                 None => {
                     let message =
@@ -114,21 +113,14 @@ fn from_files(node: &Node, names: &Names<'_>, problems: &mut Problems) -> BTreeM
             problems.add(item.location, "env_file needs the path of a file");
             continue;
         }
-        let content = names.scope.disk.read(Path::new(&path), dotenv::MAX_BYTES);
-        let content = match content.and_then(|bytes| dotenv::decode(bytes).map_err(std::io::Error::other)) {
-            Ok(content) => content,
-            Err(error) if !is_required && error.kind() == std::io::ErrorKind::NotFound => continue,
-            Err(error) => {
-                problems.add(item.location, format!("the file {path} cannot be read: {error}"));
-                continue;
+        let file = EnvFile { path: Path::new(&path), is_raw, named_at: item.location };
+        match file.read(names.scope.disk, names.variables, &mut variables, problems) {
+            Ok(()) => {}
+            Err(error) if !is_required && error.kind() == std::io::ErrorKind::NotFound => {
+                problems.references_at(item.location).lacks_file = true;
             }
-        };
-        if !problems.spend(content.len(), item.location) {
-            break;
+            Err(error) => problems.add(item.location, format!("the file {path} cannot be read: {error}")),
         }
-        let file = problems.file(&path, &content);
-        let read = if is_raw { dotenv::read_raw } else { dotenv::read };
-        read(file, &content, names.variables, &mut variables, problems);
     }
     variables
 }

@@ -1,6 +1,8 @@
 //! The `build` section of a service.
 
 use crate::Problems;
+use crate::compose::interpolate::Variables;
+use crate::compose::variables::value_of;
 use crate::decode::{boolean, entries, pairs, text, texts, unknown_key};
 use crate::stack::ImageBuild;
 use crate::yaml::{Entry, Node, Value};
@@ -33,7 +35,7 @@ const KEYS: [&str; 23] = [
 
 /// Reads the section, or a context alone. A service that also names an image runs that one when the section asks for
 /// what `skep apply` cannot build: then there is nothing to build.
-pub fn read(field: &Entry, has_image: bool, problems: &mut Problems) -> Option<ImageBuild> {
+pub fn read(field: &Entry, has_image: bool, variables: &Variables, problems: &mut Problems) -> Option<ImageBuild> {
     let mut build = ImageBuild { has_image, ..ImageBuild::default() };
     if field.value.as_text().is_some() {
         build.context = text(&field.value, "build", problems);
@@ -43,7 +45,7 @@ pub fn read(field: &Entry, has_image: bool, problems: &mut Problems) -> Option<I
     let mut refuse = |location, reason: String, problems: &mut Problems| match has_image {
         true => {
             can_build = false;
-            problems.warn(location, format!("{reason}; the image named under image runs as it is"));
+            problems.warn_not_built(location, format!("{reason}; the image named under image runs as it is"));
         }
         false => problems.add(location, reason),
     };
@@ -53,7 +55,7 @@ pub fn read(field: &Entry, has_image: bool, problems: &mut Problems) -> Option<I
             "context" => build.context = text(value, "context", problems),
             "dockerfile" => build.dockerfile = text(value, "dockerfile", problems),
             "dockerfile_inline" => build.dockerfile_inline = Some(text(value, "dockerfile_inline", problems)),
-            "args" => build.args = arguments(value, problems),
+            "args" => build.args = arguments(value, variables, problems),
             "labels" => {
                 build.labels =
                     pairs(value, "labels", problems).into_iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -89,9 +91,9 @@ pub fn read(field: &Entry, has_image: bool, problems: &mut Problems) -> Option<I
     can_build.then_some(build)
 }
 
-/// `NAME=VALUE`, or `NAME` alone for the value of the caller's variable.
-fn arguments(node: &Node, problems: &mut Problems) -> Vec<String> {
-    match &node.value {
+/// `NAME=VALUE`, or `NAME` alone if the project has no such variable either.
+fn arguments(node: &Node, variables: &Variables, problems: &mut Problems) -> Vec<String> {
+    let mut all: Vec<String> = match &node.value {
         Value::Sequence(_) => texts(node, "args", problems),
         _ => entries(node, "args", problems)
             .iter()
@@ -100,7 +102,13 @@ fn arguments(node: &Node, problems: &mut Problems) -> Vec<String> {
                 false => format!("{}={}", entry.key, text(&entry.value, "args", problems)),
             })
             .collect(),
+    };
+    for name in all.iter_mut().filter(|argument| !argument.contains('=')) {
+        if let Some(value) = value_of(name, variables, node.location, problems) {
+            *name = format!("{name}={value}");
+        }
     }
+    all
 }
 
 #[cfg(test)]
@@ -130,6 +138,15 @@ mod tests {
             (long.args, long.hosts),
             (vec!["A=1".into(), "B".into()], vec!["a:1.2.3.4".into(), "b:5.6.7.8".into()])
         );
+    }
+
+    #[test]
+    fn an_argument_without_a_value_takes_that_of_the_project() {
+        for args in ["[A, B]", "{A: , B: }"] {
+            let content = format!("services: {{web: {{build: {{context: ., args: {args}}}}}}}");
+            let stack = fake::read(&[("f", &content)], &fake::options(), &FakeDisk::with(&[(".env", "A=1")])).unwrap();
+            assert_eq!(stack.parts.services[0].build.as_ref().unwrap().args, ["A=1", "B"]);
+        }
     }
 
     #[test]

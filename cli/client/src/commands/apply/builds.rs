@@ -29,9 +29,9 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
         if !is_quiet {
             eprintln!("building {image} for {}", service.key);
         }
-        let code = build::build(flags(build, &image, is_quiet), client, &mut std::io::stderr()).await;
-        let code = code.with_context(|| format!("building the image of {}", service.key))?;
-        if code != ExitCode::SUCCESS {
+        let built = build::build(flags(&stack.name, build, &image, is_quiet), client, &mut std::io::stderr()).await;
+        let built = built.with_context(|| format!("building the image of {}", service.key))?;
+        if built.code != ExitCode::SUCCESS {
             bail!("the image of {} was not built; nothing was changed", service.key);
         }
         pin(client, service, &image).await?;
@@ -53,7 +53,7 @@ pub fn not_compared(stack: &Stack) -> Option<String> {
 }
 
 /// The folder or Dockerfile that this machine lacks. Manifests are often applied where the sources are not.
-fn missing_source(build: &ImageBuild) -> Option<PathBuf> {
+pub fn missing_source(build: &ImageBuild) -> Option<PathBuf> {
     if build.is_remote() {
         return None;
     }
@@ -82,7 +82,7 @@ async fn pin(client: &Client, service: &mut StackService, image: &str) -> anyhow
 ///
 /// # Errors
 /// When neither a node nor a registry has the image.
-async fn digest_of(client: &Client, image: &str) -> anyhow::Result<String> {
+pub async fn digest_of(client: &Client, image: &str) -> anyhow::Result<String> {
     Ok(client.get::<Distribution>(&format!("/distribution/{}/json", encode_path(image))).await?.descriptor.digest)
 }
 
@@ -99,7 +99,7 @@ pub fn dockerfile(build: &ImageBuild) -> Option<String> {
     }
 }
 
-fn flags(build: &ImageBuild, image: &str, is_quiet: bool) -> BuildFlags {
+pub fn flags(stack: &str, build: &ImageBuild, image: &str, is_quiet: bool) -> BuildFlags {
     let text = |value: &String| (!value.is_empty()).then(|| value.clone());
     BuildFlags {
         add_host: build.hosts.clone(),
@@ -116,6 +116,7 @@ fn flags(build: &ImageBuild, image: &str, is_quiet: bool) -> BuildFlags {
         tag: std::iter::once(image.to_owned()).chain(build.tags.iter().cloned()).collect(),
         target: text(&build.target),
         path: build.context.clone(),
+        stack: Some(stack.to_owned()),
         ..BuildFlags::default()
     }
 }

@@ -28,7 +28,7 @@ fn is_unknown(error: &anyhow::Error) -> bool {
 }
 
 pub fn explained(error: anyhow::Error) -> anyhow::Error {
-    let is_new_field = |error: &ApiError| error.message.contains("unknown field `needs_version_11`");
+    let is_new_field = |error: &ApiError| error.message.contains("unknown field `");
     if !is_unknown(&error) && !error.downcast_ref::<ApiError>().is_some_and(is_new_field) {
         return error;
     }

@@ -1,67 +1,161 @@
 //! Applies a commit of a followed repository. The leader runs it, confined to the checkout.
 
+mod build_inputs;
+mod images;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
-use clap::Args;
+use anyhow::{Context, bail};
+use http::StatusCode;
 use skep_manifest::Stack;
 use skep_plan::checkout::PathKind;
-use skep_stack::{ResolveImage, Revision};
+use skep_proto::digest::Digest;
+use skep_proto::model::follow::{ApplyFlags, Cause, Phase};
+use skep_stack::follow::{Failure, Order, Report};
+use skep_stack::{Answer, Request, ResolveImage};
 
-use super::{ApplyCommand, ApplyOptions, FileFlags, InputFlags, cluster};
-use crate::client::Client;
+use self::images::Images;
+use super::inputs::ReadingError;
+use super::{ApplyOptions, FileFlags, InputFlags, cluster, files};
+use crate::client::{ApiError, Client};
 use crate::output::chain;
 
-#[derive(Debug, Args)]
-pub struct CommitFlags {
-    #[arg(long)]
-    stack: String,
-    /// Names the commit in the history
-    #[arg(long)]
-    source: String,
-    #[arg(long)]
-    file: Vec<PathBuf>,
-}
+/// Places of mistakes that a cause names.
+const MAX_PLACES: usize = 5;
 
-/// Reads the files below the current directory. A commit that fails after it has changed the stack is rolled back.
+/// Reads an [`Order`] from standard input, and the files below the current directory. Writes reports to standard
+/// output, and a failure too.
 ///
 /// # Errors
-/// Why it was not deployed, and what the stack has now.
-pub async fn apply_commit(flags: CommitFlags, client: &Client) -> anyhow::Result<()> {
-    let CommitFlags { stack: name, source, file } = flags;
-    let how = ApplyOptions {
-        no_prune: false,
-        timeout: super::DEFAULT_TIMEOUT.to_owned(),
-        ..ApplyOptions::of_deploy(false, false, false, ResolveImage::Changed).quietly(true)
-    };
-    let inputs = InputFlags::of_repository(name.clone(), file);
-    let command =
-        ApplyCommand { inputs, how, files: FileFlags::default(), no_build: false, dry_run: false, watch: false };
-    let (mut stack, before) = super::read(&command.inputs, client, command.how.how(), Some(&command.how)).await?;
-    check_mounts(&mut stack)?;
-    let was_partly_replaced = before.as_ref().is_some_and(|before| before.is_partly_replaced);
-    let Err(failure) = super::build_and_apply(&command, client, (stack, source.clone()), before).await else {
-        return Ok(());
-    };
-    if crate::client::is_forbidden(&failure) {
-        bail!("{}\na repository has the rights of such a token, unless it is followed with --admin", chain(&failure));
-    }
-    let revisions = cluster::revisions(client, &name).await?;
-    let has_changed =
-        |last: &Revision| (last.failed && last.source == source) || (last.is_partly_replaced && !was_partly_replaced);
-    let Some(sound) = Revision::previous(&revisions).filter(|_| revisions.last().is_some_and(has_changed)) else {
-        return Err(failure);
-    };
-    let undo = async {
-        let request = crate::commands::stack::rollback(client, &name, Some(sound.number), false).await?;
-        super::apply(client, request, None, &command.how).await
-    };
-    match undo.await {
-        Ok(()) => bail!("{}\nthe stack is back at revision {}", chain(&failure), sound.number),
-        Err(error) => {
-            bail!("{}\nthe return to revision {} failed too: {}", chain(&failure), sound.number, chain(&error))
+/// When there is no order.
+pub async fn apply_commit(client: &Client) -> anyhow::Result<()> {
+    let order: Order = serde_json::from_reader(std::io::stdin().lock()).context("reading the order")?;
+    let options = options(&order.flags);
+    let deployed = match prepare(order, &options, client).await {
+        Ok(Some((request, stack))) => {
+            super::apply(client, request, Some(&stack), &options).await.map_err(|error| failure(&error, Cause::Release))
         }
+        Ok(None) => Ok(()),
+        Err(error) => Err(failure(&error, Cause::Files { places: Vec::new() })),
+    };
+    if let Err(failure) = deployed {
+        write(&Err(failure));
     }
+    Ok(())
+}
+
+fn options(flags: &ApplyFlags) -> ApplyOptions {
+    ApplyOptions {
+        no_prune: flags.no_prune,
+        force: flags.force,
+        accept_loss: flags.accept_loss.clone(),
+        // The leader ends a release that makes no progress.
+        timeout: flags.timeout.clone().unwrap_or_else(|| "0s".to_owned()),
+        on_answer: Some(record),
+        ..ApplyOptions::of_deploy(flags.prune, false, false, ResolveImage::Changed).quietly(true)
+    }
+}
+
+/// Plans first, so that nothing is built for a commit that is refused. `None` if the commit is held.
+async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyhow::Result<Option<(Request, Stack)>> {
+    let Order { stack: name, commit, files, no_build, flags, vault, held } = order;
+    let mut inputs = InputFlags::of_repository(name.clone(), files.into_iter().map(PathBuf::from).collect(), vault);
+    (inputs.import, inputs.pull) = (flags.import, flags.pull);
+    let (mut stack, last) = super::read(&inputs, client, options.how(), Some(options)).await?;
+    report(Report::Warnings(stack.warnings.clone()));
+    check_mounts(&mut stack)?;
+    let sent = FileFlags { send_files: flags.send_files, keep_data: flags.keep_data, keep_files: flags.keep_files };
+    let source = format!("commit {} by {}: {}", commit.short_id(), commit.author, commit.subject);
+    let given = Request {
+        how: options.how(),
+        offers: sent.offers(stack.checkout.as_ref())?,
+        accepted_losses: flags.accept_loss.into_iter().collect(),
+        ..Request::of(&stack, source, last.as_ref())
+    };
+    let mut images = Images::default();
+    if !no_build {
+        let revisions = if flags.rebuild { Vec::new() } else { cluster::revisions(client, &name).await? };
+        images = Images::of(&stack, &revisions)?;
+    }
+    let (answer, planned) = loop {
+        let mut request = Request { dry_run: true, ..images.add_to(&given) };
+        let answer = files::submit(client, &mut request, true).await?;
+        if !matches!(&answer.cause, Some(Cause::Images { services }) if images.forget(services)) {
+            break (answer, request);
+        }
+    };
+    if held == Some(result(&given, &planned, &images, &answer.pulled)) {
+        report(Report::Phase(Phase::Held));
+        return Ok(None);
+    }
+    if !answer.refusals.is_empty() {
+        record(&answer)?;
+    }
+    report(Report::Plan(answer.text));
+    report(Report::Phase(Phase::Building));
+    images.build(&name, flags.rebuild, client).await?;
+    report(Report::Result(result(&given, &planned, &images, &answer.pulled)));
+    Ok(Some((images.add_to(&given), stack)))
+}
+
+/// See [`Deployment::result`](skep_proto::model::follow::Deployment::result). `planned` has listed the mounted files.
+fn result(given: &Request, planned: &Request, images: &Images, pulled: &[String]) -> Digest {
+    let mounted = BTreeMap::from_iter(planned.offers.paths.iter().map(|(path, offer)| (path, &offer.id)));
+    // These two depend on flags, which are given once.
+    let mut wanted = given.wanted.clone();
+    wanted.directives.pulls.clear();
+    wanted.checkout = None;
+    Digest::of(serde_json::json!([wanted, given.contents, mounted, images.inputs(), pulled]).to_string().as_bytes())
+}
+
+/// Reports the manager's answer, and fails if that is a refusal.
+fn record(answer: &Answer) -> anyhow::Result<()> {
+    let retry = format!("skep stack retry {}", answer.plan.stack);
+    let kept =
+        answer.doubts.iter().map(|name| format!("{name} is not in the files, and stays: `{retry} --prune` removes it"));
+    let changed = answer.plan.drift.iter().map(|drift| &drift.service);
+    let changed = changed.map(|name| format!("{name} keeps a manual change: `{retry} --force` undoes it"));
+    report(Report::Plan(answer.text.clone()));
+    report(Report::Warnings(answer.warnings.iter().cloned().chain(kept).chain(changed).collect()));
+    let Some(accepted) = &answer.accepted else {
+        let lines = answer.refusals.iter().map(|refusal| refusal.message.as_str()).chain(["nothing was changed"]);
+        bail!(Failure::new(answer.cause.clone().unwrap_or(Cause::Refused), Vec::from_iter(lines).join("\n")));
+    };
+    report(Report::Accepted { apply: accepted.apply, revision: accepted.revision });
+    Ok(())
+}
+
+/// `otherwise` is the cause of an error whose type says nothing.
+fn failure(error: &anyhow::Error, otherwise: Cause) -> Failure {
+    let text = chain(error);
+    if let Some(known) = error.downcast_ref::<Failure>() {
+        return known.clone();
+    }
+    if let Some(ReadingError(problems)) = error.downcast_ref() {
+        let all = problems.all().iter().take(MAX_PLACES).map(|problem| problem.location);
+        let places = all.map(|at| format!("{}:{}", problems.name(at.file).trim_start_matches("./"), at.line.max(1)));
+        return Failure::new(Cause::Files { places: places.collect() }, text);
+    }
+    match error.downcast_ref::<ApiError>().map(|error| error.status) {
+        Some(StatusCode::FORBIDDEN) => {
+            let advice =
+                "a repository has the rights of such a token, and only `skep stack follow --admin` allows this";
+            Failure::new(Cause::Refused, format!("{text}\n{advice}"))
+        }
+        Some(StatusCode::CONFLICT) => Failure::new(Cause::Interrupted, text),
+        Some(status) if status.is_server_error() => Failure::new(Cause::Interrupted, text),
+        Some(_) => Failure::new(Cause::Refused, text),
+        None => Failure::new(otherwise, text),
+    }
+}
+
+fn report(report: Report) {
+    write(&Ok(report));
+}
+
+fn write(line: &Result<Report, Failure>) {
+    println!("{}", serde_json::json!(line));
 }
 
 /// No node has the checkout, so its mounts are storage of the stack. A missing path would become an empty folder.

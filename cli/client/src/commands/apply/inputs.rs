@@ -7,8 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::de::IgnoredAny;
-use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT};
+use skep_manifest::compose::dotenv;
+use skep_manifest::compose::variables::EnvFile;
+use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
+use skep_stack::sealed::{Vault, is_encrypted};
 
 /// Flags that choose the files of a stack
 #[derive(Debug, Clone, Default, Args)]
@@ -40,15 +43,34 @@ pub struct InputFlags {
     isolated: bool,
     #[arg(skip)]
     is_swarm: bool,
+    #[arg(skip)]
+    vault: Option<Vault>,
 }
 
 /// Limit for all files together, in bytes.
 const MAX_BYTES: usize = 8 * yaml::MOST_BYTES;
 
 /// The real file system.
-struct RealDisk;
+#[derive(Default)]
+struct RealDisk {
+    /// With the project's directory. Only a deployment from git has it.
+    vault: Option<(Vault, PathBuf)>,
+}
 
 impl Disk for RealDisk {
+    fn read_variables(&self, path: &Path) -> std::io::Result<VariableFile> {
+        if let Some((vault, project)) = &self.vault {
+            return vault.read(self, path, project);
+        }
+        let content = self.read(path, dotenv::MAX_BYTES)?;
+        if is_encrypted(&content) {
+            return Err(std::io::Error::other(
+                "it is encrypted, and only a deployment from git opens it: use its original here",
+            ));
+        }
+        Ok(VariableFile { content, ..VariableFile::default() })
+    }
+
     fn is_file(&self, path: &Path) -> bool {
         path.is_file()
     }
@@ -69,20 +91,39 @@ pub struct InputFiles {
     inputs: Vec<Input>,
     options: Options,
     isolated: bool,
+    disk: RealDisk,
 }
 
 impl InputFiles {
     /// Determines the name of the stack.
     pub fn open(&self) -> Opened<'_> {
-        let disk: &dyn Disk = if self.isolated { &Isolated } else { &RealDisk };
+        let disk: &dyn Disk = if self.isolated { &Isolated } else { &self.disk };
         skep_manifest::open(&self.inputs, &self.options, disk)
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("{} problem{}; nothing was changed\n{}", .0.count(), if .0.count() == 1 { "" } else { "s" }, .0)]
+pub struct ReadingError(pub Problems);
+
 /// The error for problems in files.
 pub fn reading_error(problems: &Problems) -> anyhow::Error {
-    let count = problems.count();
-    anyhow::anyhow!("{count} problem{}; nothing was changed\n{problems}", if count == 1 { "" } else { "s" })
+    ReadingError(problems.clone()).into()
+}
+
+/// The variables of files as `--env-file` reads them; later ones win.
+///
+/// # Errors
+/// When a file cannot be read, or has mistakes.
+pub fn read_variables(paths: &[PathBuf]) -> anyhow::Result<BTreeMap<String, String>> {
+    let (mut variables, mut problems) = (BTreeMap::new(), Problems::new());
+    for path in paths {
+        let file = EnvFile { path, is_raw: false, named_at: Default::default() };
+        let read = file.read(&RealDisk::default(), &environment(), &mut variables, &mut problems);
+        read.with_context(|| format!("reading {}", path.display()))?;
+    }
+    problems.warnings().iter().for_each(|line| eprintln!("warning: {line}"));
+    problems.finish(variables).map_err(|problems| reading_error(&problems))
 }
 
 impl InputFlags {
@@ -91,8 +132,8 @@ impl InputFlags {
         Self { file, stack: Some(stack), is_swarm: true, ..Self::default() }
     }
 
-    pub fn of_repository(stack: String, file: Vec<PathBuf>) -> Self {
-        Self { file, stack: Some(stack), ..Self::default() }
+    pub fn of_repository(stack: String, file: Vec<PathBuf>, vault: Vault) -> Self {
+        Self { file, stack: Some(stack), vault: Some(vault), ..Self::default() }
     }
 
     /// The named files, or else the Compose file in the current directory.
@@ -145,11 +186,16 @@ impl InputFlags {
             folders: directories,
             env_files: (!self.env_file.is_empty() || self.isolated)
                 .then(|| self.env_file.iter().map(|f| here.join(f)).collect()),
-            environment: if self.isolated { BTreeMap::new() } else { environment() },
+            environment: match &self.vault {
+                Some(vault) => vault.variables.clone(),
+                None if self.isolated => BTreeMap::new(),
+                None => environment(),
+            },
             profiles: self.profile.clone(),
             is_swarm: self.is_swarm,
         };
-        Ok(InputFiles { inputs, options, isolated: self.isolated })
+        let disk = RealDisk { vault: self.vault.clone().map(|vault| (vault, options.directory.clone())) };
+        Ok(InputFiles { inputs, options, isolated: self.isolated, disk })
     }
 
     /// The files that are read, with those of variables; `-` for standard input.

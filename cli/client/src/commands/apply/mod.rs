@@ -27,8 +27,8 @@ use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, S
 
 use crate::client::Client;
 use files::FileFlags;
-pub use inputs::InputFlags;
 use inputs::reading_error;
+pub use inputs::{InputFlags, read_variables};
 use interrupt::Interrupt;
 use wait::{Show, Until};
 
@@ -97,6 +97,9 @@ pub struct ApplyOptions {
     output: Output,
     #[arg(skip)]
     resolve: ResolveImage,
+    /// Gets the manager's final answer, and may fail in place of its refusals.
+    #[arg(skip)]
+    on_answer: Option<fn(&Answer) -> anyhow::Result<()>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -122,6 +125,7 @@ impl ApplyOptions {
             timeout: "0s".to_owned(),
             output: Output::Text,
             resolve,
+            on_answer: None,
         }
     }
 
@@ -300,6 +304,7 @@ pub async fn apply(
         request.stop_at_doubts = false;
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
+    flags.on_answer.iter().try_for_each(|call| call(&answer))?;
     refuse(files, &answer)?;
     let mut interrupt = Interrupt::new()?;
     if !flags.quiet {

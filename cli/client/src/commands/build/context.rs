@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use skep_archive::{Node, pack_context, produce};
-use skep_dockerfile::GitAddress;
+use skep_proto::git::GitAddress;
 use skep_proto::glob::Ignore;
 
 use crate::client::{Body, whole};

@@ -11,12 +11,14 @@ use std::process::ExitCode;
 use clap::Args;
 use http::Method;
 use serde_json::{Map, Value, json};
+use skep_docker_json::types::image::STACK_HEADER;
 
 use super::pairs;
 use super::service::values::{bytes, ulimit};
 use crate::client::{Client, credentials, encode};
 
 pub use context::ignored;
+pub use follow::Outcome;
 pub use prune::{BuilderCommand, run_builder};
 
 /// Build an image from a Dockerfile
@@ -106,17 +108,20 @@ pub struct BuildFlags {
     /// Text of the Dockerfile, in place of a file
     #[arg(skip)]
     pub inline: Option<String>,
+    /// The stack whose stored logins the build gets
+    #[arg(skip)]
+    pub stack: Option<String>,
 }
 
 pub async fn run(flags: BuildFlags, client: &Client) -> anyhow::Result<ExitCode> {
-    build(flags, client, &mut std::io::stdout()).await
+    Ok(build(flags, client, &mut std::io::stdout()).await?.code)
 }
 
-/// Builds, and writes the output to `out`. The exit code is that of a command that failed.
+/// Builds, and writes the output to `out`.
 ///
 /// # Errors
 /// When the context cannot be read, or the daemon refuses the build.
-pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<ExitCode> {
+pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<Outcome> {
     let prepared = context::prepare(&flags.path, flags.file.as_deref(), flags.inline.as_deref())?;
     let context::Prepared { dockerfile, remote, body } = prepared;
     let mut query = query(&flags)?;
@@ -130,6 +135,7 @@ pub async fn build(flags: BuildFlags, client: &Client, out: &mut (dyn Write + Se
     let config = credentials::header_for_all()?;
     let headers =
         [("X-Registry-Config", &config[..]), ("Content-Type", "application/x-tar"), ("Transfer-Encoding", "chunked")];
+    let headers = Vec::from_iter(headers.into_iter().chain(flags.stack.as_deref().map(|stack| (STACK_HEADER, stack))));
     let answer = client.open(Method::POST, &format!("/build?{}", query.join("&")), &headers, body).await?;
     follow::follow(answer, flags.iidfile.as_deref(), out).await
 }

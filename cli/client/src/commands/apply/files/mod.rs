@@ -31,13 +31,13 @@ const MAX_ROUNDS: usize = 10;
 pub struct FileFlags {
     /// Send the changes in this mounted path although containers have changed files there; yours replace theirs
     #[arg(long, value_name = "PATH")]
-    send_files: Vec<String>,
+    pub(super) send_files: Vec<String>,
     /// Keep this mounted path as it is in the cluster, and send no more files to it
     #[arg(long, value_name = "PATH")]
-    keep_data: Vec<String>,
+    pub(super) keep_data: Vec<String>,
     /// From now on, leave the files in this mounted path that you lack and git did not track; send your other changes
     #[arg(long, value_name = "PATH")]
-    keep_files: Vec<String>,
+    pub(super) keep_files: Vec<String>,
 }
 
 impl FileFlags {

@@ -52,6 +52,12 @@ impl GitAddress {
             || (is_web && path.ends_with(".git"))
     }
 
+    /// Whether it has one of the schemes, or the form `USER@HOST:PATH`.
+    pub fn is_remote(address: &str) -> bool {
+        GitScheme::ALL.iter().any(|(start, _)| address.starts_with(start))
+            || (!address.contains("://") && address.split_once(':').is_some_and(|(host, _)| host.contains('@')))
+    }
+
     /// Reads an address for which [`Self::is_git`] holds.
     ///
     /// # Errors
@@ -128,6 +134,23 @@ impl GitAddress {
         Ok(())
     }
 
+    /// `USER@HOST` for ssh.
+    pub fn ssh_destination(&self) -> String {
+        format!("{}@{}", self.ssh_user(), self.host)
+    }
+
+    /// The address for git. Only the form without a scheme has a path from the user's directory (git-clone(1)).
+    pub fn ssh_remote(&self) -> String {
+        if self.port.is_none() && !self.path.starts_with('/') {
+            return format!("{}:{}", self.ssh_destination(), self.path);
+        }
+        self.to_string().replacen("ssh://", &format!("ssh://{}@", self.ssh_user()), 1)
+    }
+
+    fn ssh_user(&self) -> &str {
+        if self.login.is_empty() { "git" } else { &self.login }
+    }
+
     /// The repository that a submodule names, which may be relative to this one.
     ///
     /// # Errors
@@ -143,7 +166,7 @@ impl GitAddress {
                 }
             }
             Self { path: parts.join("/"), ..self.clone() }
-        } else if GitScheme::ALL.iter().any(|(start, _)| url.starts_with(start)) || url.starts_with("git@") {
+        } else if Self::is_remote(url) {
             Self::parse(url)?
         } else {
             return Err("only https, http, ssh and git are allowed".to_owned());
@@ -211,6 +234,15 @@ mod tests {
             let error = read(address).unwrap_err();
             assert!(error.contains(expected), "{address}: {error}");
         }
+    }
+
+    #[test]
+    fn a_path_from_the_directory_of_the_user_stays_relative() {
+        for address in ["git@example.com:shop.git", "ci@example.com:~ann/a", "ssh://ci@example.com:2222/srv/a"] {
+            assert_eq!(GitAddress::parse(address).unwrap().ssh_remote(), address);
+        }
+        let module = GitAddress::parse("ci@example.com:shop.git").unwrap().submodule("../lib.git", "ab12").unwrap();
+        assert_eq!(module.ssh_remote(), "ci@example.com:lib.git");
     }
 
     #[test]

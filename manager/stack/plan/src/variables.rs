@@ -1,0 +1,117 @@
+//! Variables that had a value at the last apply and have none now, as in a clone without its `.env`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use skep_proto::model::{ServiceSpec, route};
+use skep_proto::reference::{full_image, without_digest};
+
+use super::{Loss, Observed, Wanted};
+
+/// The variables that the files refer to. It has no values.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VariableUse {
+    pub set: BTreeSet<String>,
+    /// Those that are unset or empty, with the services that use them. No part of a revision.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unset: BTreeMap<String, BTreeSet<(String, Part)>>,
+    /// Services with an optional `env_file` that does not exist.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lacking_files: BTreeSet<String>,
+}
+
+/// Where a variable ends up in a spec.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Part {
+    Environment(String),
+    Label(String),
+    Image,
+    Command,
+    User,
+    Ports,
+    Routes,
+    Other,
+}
+
+impl VariableUse {
+    pub(super) fn remembered(&self) -> Self {
+        Self { unset: BTreeMap::new(), ..self.clone() }
+    }
+}
+
+pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
+    let (Some(now), false) = (&wanted.directives.variables, wanted.is_return) else { return Vec::new() };
+    let known = observed.last.as_ref().and_then(|last| last.directives.variables.as_ref());
+    let specs = |service: &String| {
+        let present = &observed.services.get(service)?.spec;
+        let before = observed.last.as_ref().and_then(|last| last.services.get(service));
+        Some((before.unwrap_or(present), wanted.services.get(service)?))
+    };
+    let mut lost = BTreeMap::new();
+    for (name, uses) in &now.unset {
+        // Without a record, a value shows only in what it became.
+        let differs =
+            |(service, part): &(String, Part)| specs(service).is_some_and(|(old, new)| part.differs(old, new));
+        let how = match known {
+            Some(known) if known.set.contains(name) => "had a value at the last apply, and has none now",
+            None if uses.iter().any(differs) => "has no value, and the stack runs with another than its default",
+            Some(_) | None => continue,
+        };
+        lost.insert(name.as_str(), (uses.first().map_or("", |(service, _)| service), how));
+    }
+    for service in now.lacking_files.iter().filter(|own| known.is_none_or(|known| !known.lacking_files.contains(*own)))
+    {
+        let Some((old, new)) = specs(service).map(|(old, new)| (environment(old), environment(new))) else { continue };
+        for name in old.into_keys().filter(|name| !new.contains_key(name)) {
+            lost.insert(name, (service, "had a value at the last apply, and an optional env_file is missing now"));
+        }
+    }
+    let loss = |(name, (service, how)): (&str, (&str, &str))| Loss {
+        name: name.to_owned(),
+        text: format!("the variable {name} {how}: set it, as with .env or --env-file"),
+        about: service.to_owned(),
+    };
+    lost.into_iter().map(loss).collect()
+}
+
+/// Adds to the `next` revision what the last one knew, for a service that is not in the given files.
+pub(super) fn keep(service: &str, (last, given): (&Wanted, &Wanted), next: &mut Wanted) {
+    let all = (&last.directives.variables, &given.directives.variables, &mut next.directives.variables);
+    let (Some(last), Some(given), Some(next)) = all else { return };
+    next.set.extend(last.set.iter().filter(|name| !given.unset.contains_key(*name)).cloned());
+    next.lacking_files.extend(last.lacking_files.get(service).cloned());
+}
+
+impl Part {
+    /// Whether `old` has something there, and `new` something else.
+    fn differs(&self, old: &ServiceSpec, new: &ServiceSpec) -> bool {
+        let old = self.of(old);
+        old.iter().any(|text| !text.is_empty()) && old != self.of(new)
+    }
+
+    fn of(&self, spec: &ServiceSpec) -> Vec<String> {
+        let Some(container) = spec.task.containers.first() else { return Vec::new() };
+        let labels = &spec.annotations.labels;
+        match self {
+            Self::Environment(name) => Vec::from_iter(environment(spec).remove(name.as_str()).map(str::to_owned)),
+            Self::Label(key) => labels.get(key).into_iter().chain(container.labels.get(key)).cloned().collect(),
+            Self::Image => vec![full_image(without_digest(&container.image))],
+            Self::Command => [&container.command[..], &container.args].concat(),
+            Self::User => vec![container.user.clone()],
+            Self::Ports => {
+                let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+                ports.map(|port| format!("{:?}", (port.address, port.published, port.target))).collect()
+            }
+            Self::Routes => route::of(labels).into_iter().map(|route| route.host).collect(),
+            Self::Other => Vec::new(),
+        }
+    }
+}
+
+/// The variables of its containers that have a value.
+fn environment(spec: &ServiceSpec) -> BTreeMap<&str, &str> {
+    let lines = spec.task.containers.iter().flat_map(|container| &container.env);
+    lines.filter_map(|line| line.split_once('=')).filter(|(_, value)| !value.is_empty()).collect()
+}

@@ -1,0 +1,161 @@
+//! The variables and the approved rights of a stack. Only admins change them, and they end with the stack.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use skep_backend::state::ClusterState;
+use skep_backend::{ControlError, ControlPlane};
+use skep_manifest::reader::is_stack_name;
+use skep_operations::documents;
+use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::rights::Rights;
+use skep_proto::model::stack::variables::Variables;
+use skep_proto::model::stack::{NAME, Stack};
+use skep_proto::model::{Annotations, Labels};
+
+use crate::observe::is_of;
+use crate::{StackError, follow};
+
+/// Of all names and values. The stack's document must keep room for the record of its storage.
+const MAX_BYTES: usize = 128 << 10;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct SettingsChange {
+    /// Replaces all variables, before `set` and `unset`.
+    pub variables: Option<Variables>,
+    pub set: Variables,
+    pub unset: BTreeSet<String>,
+    pub allow: Rights,
+    pub revoke: Rights,
+}
+
+/// What the API shows of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    /// The names.
+    pub variables: Vec<String>,
+    pub rights: Rights,
+}
+
+/// # Errors
+/// When the stack's document cannot be read.
+pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackError> {
+    let stored = state.stack(stack).map_err(|error| StackError::Invalid(error.to_string()))?;
+    Ok(Settings { variables: stored.variables.into_keys().collect(), rights: stored.rights })
+}
+
+/// It takes effect with the next deployment.
+///
+/// # Errors
+/// For an invalid change, and while a manager runs an earlier release.
+pub async fn change(control: &dyn ControlPlane, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
+    if change.is_empty() {
+        return Ok(());
+    }
+    if !is_stack_name(stack) {
+        return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
+    }
+    require_managers(&*control.current_state().await?)?;
+    let next = |stored: Option<Stack>| {
+        change.apply(stored.unwrap_or_else(|| Stack::new(stack))).map_err(ControlError::InvalidArgument)
+    };
+    Ok(documents::change(control, (stack, NAME), next).await.map(drop)?)
+}
+
+/// Ends the following of a stack that is removed, its variables and its rights. Returns whether it had any of them.
+///
+/// # Errors
+/// Those of the store.
+pub async fn end(control: &dyn ControlPlane, stack: &str) -> Result<bool, StackError> {
+    let has_followed = match follow::unfollow(control, stack).await {
+        Err(StackError::NotFound(_) | StackError::Control(ControlError::NotFound { .. })) => false,
+        ended => ended.map(|()| true)?,
+    };
+    // A document that cannot be read is a finding, and must not prevent the removal.
+    if show(&*control.current_state().await?, stack).unwrap_or_default() == Settings::default() {
+        return Ok(has_followed);
+    }
+    let next = |stored: Option<Stack>| {
+        Ok(Stack { variables: Variables::new(), rights: Rights::new(), ..stored.unwrap_or_else(|| Stack::new(stack)) })
+    };
+    documents::change(control, (stack, NAME), next).await?;
+    Ok(true)
+}
+
+/// `docker stack rm` has no request of its own: it removes the services, and then the configs with the revisions.
+/// `labels` are those of a config that was just removed.
+///
+/// # Errors
+/// Those of the store.
+pub async fn end_with_last_revision(control: &dyn ControlPlane, labels: &Labels) -> Result<(), StackError> {
+    let (Some(stack), true) = (labels.get(STACK_LABEL), labels.contains_key(REVISION_LABEL)) else { return Ok(()) };
+    let state = control.current_state().await?;
+    let is_revision = |config: &Annotations| is_of(config, stack) && config.labels.contains_key(REVISION_LABEL);
+    let remains = state.services().iter().any(|one| !one.pending_delete && is_of(&one.spec.annotations, stack))
+        || state.configs().iter().any(|one| is_revision(&one.spec.annotations));
+    if remains { Ok(()) } else { end(control, stack).await.map(drop) }
+}
+
+/// A leader of an earlier release would deploy without them.
+pub(crate) fn require_managers(state: &dyn ClusterState) -> Result<(), StackError> {
+    let nodes = state.nodes();
+    let earlier = nodes.iter().filter(|node| node.manager.is_some() && !node.supports(Feature::Stacks));
+    let names = Vec::from_iter(earlier.map(|node| node.description.hostname.clone()));
+    if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
+}
+
+impl SettingsChange {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn apply(&self, mut stack: Stack) -> Result<Stack, String> {
+        if let Some(all) = &self.variables {
+            stack.variables.clone_from(all);
+        }
+        stack.variables.extend(self.set.clone());
+        stack.rights.extend(self.allow.iter().cloned());
+        for name in &self.unset {
+            stack.variables.remove(name).ok_or_else(|| format!("the stack {} has no variable {name}", stack.name))?;
+        }
+        for right in &self.revoke {
+            stack.rights.take(right).ok_or_else(|| format!("the stack {} has no right {right}", stack.name))?;
+        }
+        let is_name =
+            |name: &String| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+        if !stack.variables.keys().all(is_name) {
+            return Err("the name of a variable has letters, digits, and _ . -".to_owned());
+        }
+        match stack.variables.iter().map(|(name, value)| name.len() + value.0.len()).sum() {
+            0..=MAX_BYTES => Ok(stack),
+            bytes => Err(format!("the variables have {bytes} bytes, the limit is {MAX_BYTES}: use a secret")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::repository::Confidential;
+
+    use super::*;
+
+    #[test]
+    fn a_file_replaces_all_variables_and_a_mistake_changes_none() {
+        let of = |name: &str, bytes| Variables::from([(name.to_owned(), Confidential("x".repeat(bytes)))]);
+        let names = |change: SettingsChange| {
+            let changed = change.apply(Stack { variables: of("A", 1), ..Stack::new("shop") });
+            changed.ok().map(|stack| String::from_iter(stack.variables.into_keys()))
+        };
+        assert_eq!(names(SettingsChange { set: of("B", 1), ..SettingsChange::default() }).unwrap(), "AB");
+        assert_eq!(names(SettingsChange { variables: Some(of("B", 1)), ..SettingsChange::default() }).unwrap(), "B");
+        assert_eq!(names(SettingsChange { unset: ["A".into()].into(), ..SettingsChange::default() }).unwrap(), "");
+        assert_eq!(names(SettingsChange { unset: ["B".into()].into(), ..SettingsChange::default() }), None);
+        assert_eq!(
+            [of("B C", 1), of("B", MAX_BYTES)].map(|set| names(SettingsChange { set, ..SettingsChange::default() })),
+            [None, None]
+        );
+    }
+}

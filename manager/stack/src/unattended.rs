@@ -1,0 +1,146 @@
+//! An apply that nobody watches. What a person would read in a warning stops it before anything changes.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use skep_backend::state::ClusterState;
+use skep_operations::Backend;
+use skep_plan::Refusal;
+use skep_plan::directives::Pull;
+use skep_proto::model::follow::Cause;
+use skep_proto::model::sent_files;
+use skep_proto::model::stack::rights::Rights;
+use skep_proto::reference::{full_image, without_digest};
+
+use crate::{Answer, Request, StackError, credentials};
+
+/// What the manager must know of builds, since the first plan is made before them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Unattended {
+    /// The names of the images that are still to be built.
+    pub unbuilt: BTreeSet<String>,
+    /// What their builds need besides these names.
+    pub rights: Rights,
+}
+
+/// What an apply cannot do as its files say.
+pub(crate) struct Shortfall {
+    is_unattended: bool,
+    omissions: Vec<String>,
+    pulled: Vec<String>,
+    /// Images that are not available.
+    pub images: Vec<Refusal>,
+}
+
+impl Request {
+    pub(crate) fn is_unbuilt(&self, image: &str) -> bool {
+        self.unattended.iter().flat_map(|own| &own.unbuilt).any(|name| full_image(name) == full_image(image))
+    }
+}
+
+impl Answer {
+    /// Missing rights are an answer, so that the client learns which ones they are.
+    ///
+    /// # Errors
+    /// Any other error.
+    pub fn of_error(error: StackError) -> Result<Self, StackError> {
+        let StackError::NeedsRights(rights) = error else { return Err(error) };
+        let refusal = |right| Refusal { about: String::new(), message: format!("the right {right} is not approved") };
+        let refusals = rights.iter().map(refusal).collect();
+        Ok(Self { refusals, cause: Some(Cause::Rights { rights }), ..Self::default() })
+    }
+}
+
+impl Shortfall {
+    pub fn new(request: &Request, omissions: Vec<String>) -> Self {
+        Self { is_unattended: request.unattended.is_some(), omissions, pulled: Vec::new(), images: Vec::new() }
+    }
+
+    /// Looks for the images that services do not run yet, and for those of earlier builds.
+    pub async fn find_images(&mut self, backend: Option<&Backend>, request: &Request, state: &dyn ClusterState) {
+        let (Some(backend), true) = (backend, self.is_unattended) else { return };
+        let mut searches = Vec::new();
+        for (name, spec) in &request.wanted.services {
+            if let Some(Pull::After(0)) = request.wanted.directives.pulls.get(name) {
+                self.pulled.extend(spec.task.containers.iter().map(|container| container.image.clone()));
+            }
+            let present = state.service_named(name);
+            let running = Vec::from_iter(present.iter().flat_map(|service| service.spec.task.images()));
+            for image in spec.task.images() {
+                let is_built = request.wanted.directives.builds.values().any(|built| image.ends_with(&built.digest));
+                let is_it =
+                    |own: &&str| [full_image(own), full_image(without_digest(own))].contains(&full_image(image));
+                if sent_files::is_image(image) || request.is_unbuilt(image) || (!is_built && running.iter().any(is_it))
+                {
+                    continue;
+                }
+                let auth = credentials::for_image(request, name, image, state);
+                searches.push(async move {
+                    let why = match is_built {
+                        true if backend.has_copy(image).await => return None,
+                        true => "no node has it that is up".to_owned(),
+                        false => backend.lacks_image(image, auth).await?,
+                    };
+                    Some(Refusal { about: name.clone(), message: format!("{name} needs the image {image}: {why}") })
+                });
+            }
+        }
+        self.images.extend(join_all(searches).await.into_iter().flatten());
+    }
+
+    /// Adds warnings. An unattended apply with any omission is refused instead.
+    pub fn add_to(self, answer: &mut Answer) {
+        answer.pulled = self.pulled;
+        let has_omissions = !(self.omissions.is_empty() && answer.omissions.is_empty());
+        let services = BTreeSet::from_iter(self.images.iter().map(|missing| missing.about.clone()));
+        for text in self.omissions.into_iter().chain(self.images.into_iter().map(|missing| missing.message)) {
+            answer.warnings.push(text.clone());
+            answer.omissions.push(text);
+        }
+        if !self.is_unattended || (answer.refusals.is_empty() && answer.omissions.is_empty()) {
+            return;
+        }
+        let names = BTreeSet::from_iter(answer.open_losses().into_iter().map(|loss| loss.name.clone()));
+        answer.cause = Some(if !names.is_empty() {
+            Cause::Losses { names: names.into_iter().collect() }
+        } else if !answer.refusals.is_empty() {
+            Cause::Refused
+        } else if has_omissions {
+            Cause::Omissions
+        } else {
+            Cause::Images { services: services.into_iter().collect() }
+        });
+        answer.warnings.retain(|text| !answer.omissions.contains(text));
+        answer
+            .refusals
+            .extend(answer.omissions.iter().map(|text| Refusal { about: String::new(), message: text.clone() }));
+        answer.accepted = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::decide::{Decision, decide};
+    use crate::fake::Fake;
+
+    #[test]
+    fn an_omission_warns_a_person_and_stops_a_deployment() {
+        let fake = Fake::default();
+        let outcome = |unattended| {
+            let request = Request { unattended, ..fake.request("services: {a: {image: x}}") };
+            let Decision { mut answer, mut targets } = decide(&request, Default::default(), &fake, fake.now).unwrap();
+            Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer, &mut targets);
+            (
+                answer.warnings.len(),
+                answer.refusals.len(),
+                answer.cause,
+                answer.accepted.is_none() && targets.is_empty(),
+            )
+        };
+        assert_eq!(outcome(None), (1, 0, None, false));
+        assert_eq!(outcome(Some(Unattended::default())), (0, 1, Some(Cause::Omissions), true));
+    }
+}
