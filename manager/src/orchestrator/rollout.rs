@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_backend::state::Rollout;
+use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, release};
 
@@ -69,7 +70,14 @@ fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u3
     let is_limited =
         policy.max_attempts.is_some_and(|most| most > 0) && policy.window.is_none_or(|time| time.is_zero());
     let failures = restarts(state, handle) + usize::from(has_failed(newest));
-    if !is_limited && failures >= FAILURES && (has_failed(newest) || newest.desired < TaskState::Running) {
+    // One start timeout is longer than many crashes.
+    let has_timed_out = |(handle, _): &(u32, &TaskRow)| {
+        matches!(state.reason(*handle), Some(Reason::NotListening { has_ended: false, .. }))
+    };
+    if !is_limited
+        && (failures >= FAILURES || rows.iter().any(has_timed_out))
+        && (has_failed(newest) || newest.desired < TaskState::Running)
+    {
         let at = if has_failed(newest) { newest.updated_ms } else { newest.created_ms };
         rollout.looping_at = rollout.looping_at.max(Some(Timestamp(at)));
     }

@@ -23,7 +23,7 @@ use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
 use crate::record::{Object, Spec, Target, digest};
 use crate::release::begin::{self, NewRelease};
 use crate::revisions::{self, History, Revision};
-use crate::{observe, releases};
+use crate::{observe, one_offs};
 
 /// Services in one apply: their names must fit into its record.
 const MAX_SERVICES: usize = 10_000;
@@ -41,6 +41,8 @@ pub struct Decision {
 pub struct Remarks {
     pub notes: Vec<String>,
     pub refusals: Vec<Refusal>,
+    /// See [`crate::release::ports::misdirected`].
+    pub misdirected: Vec<Refusal>,
     pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
     pub takeover: crate::writers::Takeover,
@@ -85,11 +87,13 @@ pub fn decide(
     let mut plan = plan(wanted, &observed, request.how);
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
+    remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_tasks(step, &refusal.about)));
+    plan.refusals.extend(remarks.misdirected);
     plan.losses.extend(remarks.losses);
     plan.losses.extend(skep_plan::variables::losses(wanted, &observed));
     crate::writers::check(&mut plan, request, state);
     remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
-    releases::complete(&mut plan, wanted, &observed, state);
+    one_offs::complete(&mut plan, wanted, &observed, state);
     let warnings = crate::admission::check(&mut plan, request, state);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
@@ -124,14 +128,14 @@ pub fn decide(
         targets.remove_configs(std::mem::replace(&mut obsolete, own));
     }
     changes.into_iter().for_each(|(name, object)| targets.push(name, object));
-    let completed = releases::restored_one_offs(wanted, &history.revisions);
-    releases::prepare(&mut targets.all, wanted.is_return, &completed);
+    let completed = one_offs::restored_one_offs(wanted, &history.revisions);
+    crate::order::prepare(&mut targets.all, wanted.is_return, &completed);
     let whole = remembered(wanted, &plan, &observed);
     // The same files again succeed only when their release does. Retries share a revision, or they would displace the
     // good ones.
     let last = history.last().filter(|last| revisions::are_same(&last.wanted, &whole));
     let mut accepted = awaited(wanted, &plan, last, state);
-    accepted.awaited.retain(|name| releases::gets_tasks(name, &plan, &completed, state));
+    accepted.awaited.retain(|name| one_offs::gets_tasks(name, &plan, &completed, state));
     match last.filter(|last| plan.is_empty() || last.failed) {
         Some(same) => {
             accepted.revision = same.number;
@@ -143,7 +147,7 @@ pub fn decide(
             let revision =
                 Revision { number: accepted.revision, at, source, summary, wanted: whole, ..Revision::default() };
             let revision = Revision {
-                completed_before: releases::completed(history.last(), state),
+                completed_before: one_offs::completed(history.last(), state),
                 author: remarks.author,
                 ..revision
             };
@@ -159,6 +163,10 @@ pub fn decide(
     let release = is_new.then(|| NewRelease::of(request, &plan, &accepted, state, now));
     answer.accepted = Some(accepted);
     Ok(Decision { answer, targets: targets.all, release })
+}
+
+fn keeps_tasks(step: &Step, service: &str) -> bool {
+    matches!(step, Step::ChangeService { name, fields, .. } if name == service && !fields.iter().any(skep_plan::Field::replaces_tasks))
 }
 
 /// The services to wait for. `same` is the last revision, if the files are as they were then.

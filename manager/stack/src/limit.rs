@@ -70,10 +70,6 @@ impl StackLimit {
         self.approved.as_ref().is_some_and(|approved| right.is_in(approved))
     }
 
-    pub(crate) fn may_read(&self, path: &str) -> bool {
-        self.allows(&Right::new(Kind::Read, path))
-    }
-
     pub fn has(&self, stack: &str) -> bool {
         self.stacks.iter().any(|own| own == stack)
     }

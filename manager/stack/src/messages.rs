@@ -46,6 +46,9 @@ pub struct Request {
     /// The request has settings that a manager below cluster version 11 would drop. It refuses this field instead.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_version_11: bool,
+    /// The same for version 16.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_version_16: bool,
     /// The files beside a Compose file.
     #[serde(skip_serializing_if = "Offers::is_empty")]
     pub offers: Offers,

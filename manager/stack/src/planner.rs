@@ -18,8 +18,7 @@ use skep_proto::model::{
 };
 
 use crate::pods::{self, Inclusion};
-use crate::record::{self, Apply, Object, Stage, Target};
-use crate::releases::{self, Restore};
+use crate::record::{self, Apply, Object, Restore, Stage, Target};
 use crate::{kept_images, observe, release};
 
 /// Targets in one plan.
@@ -125,7 +124,7 @@ fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action
             Err(error) => return end(apply, Some(&record::cannot_be_read(&error))),
         };
         // The steps of one plan run at the same time.
-        let waits = releases::dependencies(&target).iter().any(|name| earlier.contains(name));
+        let waits = crate::order::dependencies(&target).iter().any(|name| earlier.contains(name));
         earlier.insert(target.name.clone());
         if waits {
             continue;

@@ -62,6 +62,14 @@ pub fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String>
     hidden.map(warning).collect()
 }
 
+/// What the planner of the Kubernetes API does before it includes the first pods.
+pub fn missing_network(state: &dyn ClusterState) -> Option<Step> {
+    if state.networks().iter().any(|network| network.spec.annotations.name == POD_NETWORK) {
+        return None;
+    }
+    Some(Step::CreateNetwork(skep_manifest::kube::shared_network(skep_operations::pod_network::subnet(state)?)))
+}
+
 /// How far a namespace is from having the wanted pods.
 pub enum Inclusion {
     Write(Box<Step>),

@@ -136,6 +136,13 @@ pub fn created_service(target: &Document) -> Option<&str> {
     target.name().splitn(3, '.').nth(2).filter(|name| !name.is_empty())
 }
 
+/// Marks the target of a rollback. A leader of an earlier release ignores it, and updates the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// It is a one-off that had completed with this spec.
+    pub has_completed: bool,
+}
+
 /// How one object is to be.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Target {
@@ -145,7 +152,7 @@ pub struct Target {
     pub wanted: Object,
     /// For the services of a rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restore: Option<crate::releases::Restore>,
+    pub restore: Option<Restore>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

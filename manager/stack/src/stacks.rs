@@ -124,6 +124,12 @@ impl Stacks {
         let takeover = std::mem::take(&mut remarks.takeover).run(self.backend.clone());
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
+        if is_compose
+            && !request.how.force
+            && let Some(backend) = &self.backend
+        {
+            remarks.misdirected = release::ports::misdirected(backend, &*self.control.state(), &request.wanted).await;
+        }
         let limit = self.limit.clone();
         shortfall.find_images(self.backend.as_ref(), &request, &*self.control.state()).await;
         let (Decision { mut answer, mut targets, release }, index) = self

@@ -131,14 +131,9 @@ mod tests {
         let fake = Fake::default();
         let outcome = |unattended| {
             let request = Request { unattended, ..fake.request("services: {a: {image: x}}") };
-            let Decision { mut answer, mut targets } = decide(&request, Default::default(), &fake, fake.now).unwrap();
-            Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer, &mut targets);
-            (
-                answer.warnings.len(),
-                answer.refusals.len(),
-                answer.cause,
-                answer.accepted.is_none() && targets.is_empty(),
-            )
+            let Decision { mut answer, .. } = decide(&request, Default::default(), &fake, fake.now).unwrap();
+            Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
+            (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };
         assert_eq!(outcome(None), (1, 0, None, false));
         assert_eq!(outcome(Some(Unattended::default())), (0, 1, Some(Cause::Omissions), true));

@@ -125,7 +125,7 @@ fn the_next_leader_completes_an_apply() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_service_that_the_cluster_refuses_fails_alone() {
+fn a_service_that_the_cluster_would_refuse_stops_the_whole_apply() {
     let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
     let idle = |name: &str, more: &str| format!("  {name}: {{image: skep/whoami, deploy: {{replicas: 0}}, {more}}}\n");
     let apply = |text: &str| lab.skep("m1", &["apply", "-d", "--stack", "two", "-f", &write(dir.path(), text)]);
@@ -133,7 +133,7 @@ fn a_service_that_the_cluster_refuses_fails_alone() {
     let user =
         || lab.inspect("m1", "service", "two_a").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["User"].clone();
     apply(&format!("services:\n{}{}", idle("a", "user: one"), idle("old", "ports: ['8080:80']"))).unwrap();
-    // Only the cluster checks the target of a secret.
+    // Only the manager checks the target of a secret.
     let all = [
         idle("a", "user: two"),
         idle("b", "secrets: [{source: key, target: a/../b}]"),
@@ -143,21 +143,17 @@ fn a_service_that_the_cluster_refuses_fails_alone() {
     let bad = format!("services:\n{all}secrets: {{key: {{file: ./key}}}}\n");
     let error = apply(&bad).unwrap_err().to_string();
     assert!(error.contains("creating the service two_b: secret 'two_key' has an invalid target"), "{error}");
-    assert_eq!((services(), user()), ("two_a\ntwo_c\n".into(), "two".into()));
-    let history = lab.skep_command("m1", "stack history two").output().unwrap();
-    assert!(String::from_utf8_lossy(&history.stderr).contains("the last apply is incomplete"), "{history:?}");
-    assert!(String::from_utf8_lossy(&history.stdout).contains("applied, partly replaced"), "{history:?}");
+    assert_eq!((services(), user()), ("two_a\ntwo_old\n".into(), "one".into()));
+    apply(&bad.replace("a/../b", "b")).unwrap();
     for release in earlier_releases() {
         let client = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
         let table = client.run(&programs(&release), &["stack", "history", "two"]).unwrap();
-        assert_eq!(table.lines().count(), 2, "earlier releases see the revision only: {table}");
+        assert_eq!(table.lines().count(), 3, "earlier releases see both revisions: {table}");
     }
 
     let plan = lab.skep("m1", "stack rollback --dry-run two").unwrap();
     assert_eq!(lab.skep("m1", "stack rollback -d two").unwrap(), plan);
     assert_eq!((services(), user()), ("two_a\ntwo_old\n".into(), "one".into()));
-    apply(&bad).unwrap_err();
-    assert!(apply(&bad.replace("a/../b", "b")).unwrap().ends_with("stack two: 1 to create\n"));
 }
 
 #[test]
@@ -171,7 +167,7 @@ fn an_apply_that_another_one_replaces_while_it_waits_fails() {
     assert_eq!(first.wait().unwrap().code(), Some(1));
     let history = lab.skep("m1", "stack history big").unwrap();
     let states: Vec<_> = history.lines().skip(1).filter_map(|line| line.split_whitespace().nth(2)).collect();
-    assert_eq!(states, ["applied", "failed"]);
+    assert_eq!(states, ["applied", "superseded"]);
 }
 
 /// A stack with a config, applied by clients of any release.

@@ -149,7 +149,7 @@ fn every_page_is_served(lab: &Lab, browser: &Visitor) {
         assert!(refused.contains(expected), "{refused}");
     }
     let (_, done) = browser.send("POST /apply", &own, &confirmed).unwrap();
-    assert!(done.contains("<h2>Applied</h2>"), "{done}");
+    assert!(done.contains("<h2>Submitted</h2>"), "{done}");
     assert!(lab.skep("m1", "stack history shop").unwrap().contains("the dashboard"));
     lab.wait_for_running("m1", "shop_extra", 1);
     lab.skep("m1", "stack rm shop").unwrap();

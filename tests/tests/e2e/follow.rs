@@ -193,7 +193,7 @@ fn a_repository_reaches_nothing_of_the_manager_and_a_failed_commit_leaves_the_ol
         (COMPOSE.replace("word.age", "other.age"), "encrypted for another key"),
         (COMPOSE.replace("build: .", "build: {secrets: [word]}\n    image: busybox:test"), "--no-build"),
         (with("privileged: true"), "option:privileged is not approved"),
-        (COMPOSE.replace("sh -c 'cat", "sh -c 'exit 3; cat"), "the stack is back at revision 1"),
+        (COMPOSE.replace("sh -c 'cat", "sh -c 'exit 3; cat"), "back at the earlier version: shop_web"),
     ] {
         let failure = shop.push("m1", secret, &[("compose.yml", &compose)]);
         assert!(failure.contains(reason), "{compose}\n{failure}");

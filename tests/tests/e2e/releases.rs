@@ -89,6 +89,13 @@ fn the_leader_judges_and_undoes_a_release_that_no_client_waits_for() {
     eventually("it serves", || lab.curl("w1", &format!("http://{}:8080/", lab.address("w1"))).map(drop));
     let (first_worker, first_web) = (worker(), lab.running("m1", "shop_web"));
 
+    let file = dir.path().join("compose.yml");
+    let edited = |from: &str, to: &str| {
+        std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
+        format!("{:#}", lab.skep("m1", &["apply", "--stack", "shop", file.to_str().unwrap()]).unwrap_err())
+    };
+    assert!(edited("8080:80", "8080:81").contains("shop_web does not listen on port 81"));
+
     // Nothing has ever listened on 443.
     apply("-d", (81, "2s"), "--port, '2'").unwrap();
     eventually("the release is undone", || {
@@ -97,6 +104,11 @@ fn the_leader_judges_and_undoes_a_release_that_no_client_waits_for() {
         Ok(())
     });
     assert_eq!((worker(), lab.running("m1", "shop_web")), (first_worker.clone(), first_web));
+    let renamed = edited("  web:", "  front:");
+    assert!(
+        renamed.contains("nothing listened on port 80") && renamed.contains("removed again: shop_front"),
+        "{renamed}"
+    );
 
     apply("--wait=ready", (80, "3m"), "--port, '3'").unwrap();
     lab.skep("m1", "stack rollback --wait=ready shop").unwrap();

@@ -100,13 +100,19 @@ async fn apply(backend: Backend, text: String, name: String, seen: Option<String
 /// Returns the plan of a request, and applies it only if it is the one that was `seen` for the same `input`.
 pub async fn apply_if_seen(
     stacks: &Stacks,
-    request: Request,
+    mut request: Request,
     input: &str,
     seen: Option<String>,
 ) -> Result<Result<Outcome, Vec<Refusal>>, Refused> {
     let stack = request.wanted.name.clone();
     let mut answer = stacks.apply(Request { dry_run: true, ..request.clone() }).await?;
     let shown = fingerprint(&[input, &answer.text]);
+    // The plan lists them, and its form asks for consent.
+    request.accepted_losses = answer.open_losses().iter().map(|loss| loss.name.clone()).collect();
+    let has_losses = !request.accepted_losses.is_empty();
+    if has_losses {
+        answer.refusals.clear();
+    }
     if seen.as_ref() == Some(&shown) {
         answer = stacks.apply(request).await?;
     }
@@ -122,6 +128,7 @@ pub async fn apply_if_seen(
     }
     Ok(Ok(Outcome {
         has_changes: !answer.plan.changes.is_empty(),
+        has_losses,
         is_done: answer.accepted.is_some(),
         pending: progress.filter(|progress| !progress.has_ended).map_or(0, |progress| progress.pending),
         warnings: answer.warnings,

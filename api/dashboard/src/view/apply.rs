@@ -23,6 +23,7 @@ pub struct Outcome {
     /// The user asked to apply another plan than this one.
     pub is_other: bool,
     pub has_changes: bool,
+    pub has_losses: bool,
     /// The plan was not only shown.
     pub is_done: bool,
     /// Steps that the leader has yet to take.
@@ -42,7 +43,7 @@ pub fn page(applied: &Applied) -> Markup {
                     textarea name="text" rows="22" spellcheck="false" required placeholder=(EXAMPLE) { (applied.text) }
                 }
                 label { "Stack " input name="stack" value=(applied.stack) placeholder="name: in the file" pattern="[a-z0-9][a-z0-9_\\-]*"; }
-                button.primary[!has_changes] name="step" value="plan" { "Show changes" }
+                button.primary[!has_changes] name="step" value="plan" formnovalidate[has_changes] { "Show changes" }
             }
             section {
                 @match &applied.output {
@@ -51,7 +52,7 @@ pub fn page(applied: &Applied) -> Markup {
                         h2 { @if output.is_done { "Submitted" } @else { "Plan" } }
                         @if output.is_other { p { "Nothing was applied: the file or the cluster has changed. This is the new plan." } }
                         (plan(&output.plan))
-                        input type="hidden" name="seen" value=(output.fingerprint);
+                        (seen(output))
                         @for warning in &output.warnings { p.quiet { "Warning: " (warning) } }
                         @if output.pending > 0 { p { "Steps that the cluster is still working on: " (output.pending) } }
                         @if has_changes { button.primary name="step" value="apply" { "Apply these changes" } }
@@ -61,6 +62,17 @@ pub fn page(applied: &Applied) -> Markup {
                 }
                 (command("skep apply -f compose.yaml"))
             }
+        }
+    }
+}
+
+/// The field that says which plan the user has seen. With losses it is only sent after their consent.
+pub fn seen(outcome: &Outcome) -> Markup {
+    html! {
+        @if outcome.has_losses && !outcome.is_done {
+            label.error { input type="checkbox" name="seen" value=(outcome.fingerprint) required; " I accept these losses" }
+        } @else {
+            input type="hidden" name="seen" value=(outcome.fingerprint);
         }
     }
 }

@@ -259,7 +259,9 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
         ]);
     }
     table.print();
-    if let Some(failure) = revisions.last().and_then(|last| last.state.as_ref()?.failure()) {
+    if let Some(failure) =
+        revisions.last().and_then(|last| last.state.as_ref().filter(|state| !state.is_open())?.failure())
+    {
         let lines = [format!("the last release has failed: {failure}")].into_iter().chain(failure.undo.lines());
         lines.for_each(|line| eprintln!("note: {}", skep_proto::text::printable(&line)));
     }

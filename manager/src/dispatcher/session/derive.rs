@@ -49,7 +49,11 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
 fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
     let service = view.service(task.service.filter(|_| task.state < TaskState::Running)?)?;
     if service.spec_version == task.spec_version {
-        let is_updating = service.update_status.as_ref().is_some_and(|status| status.state == UpdateState::Updating);
+        // A new service has no update, and may have taken its ports from one that was renamed.
+        let is_updating = service
+            .update_status
+            .as_ref()
+            .map_or(service.previous.is_none(), |status| status.state == UpdateState::Updating);
         return AwaitedPorts::of(&service.spec, is_updating);
     }
     AwaitedPorts::of(

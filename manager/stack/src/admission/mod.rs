@@ -19,7 +19,7 @@ use skep_proto::model::{FileKind, ServiceSpec};
 
 use crate::decide::{Targets, target};
 use crate::record::{Object, Target};
-use crate::{Request, observe, planner, releases, revisions};
+use crate::{Request, observe, planner, revisions};
 
 /// Puts the plan's steps in an order that works, and adds refusals and notes to it. Returns warnings.
 pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) -> Vec<String> {
@@ -82,7 +82,7 @@ fn targets(plan: &Plan, request: &Request, state: &dyn ClusterState) -> Option<V
     for (name, object) in plan.steps.iter().map(|step| target(step, request, state)) {
         targets.push(name, object.ok()?);
     }
-    releases::prepare(&mut targets.all, request.wanted.is_return, &BTreeSet::new());
+    crate::order::prepare(&mut targets.all, request.wanted.is_return, &BTreeSet::new());
     Some(targets.all)
 }
 
@@ -95,13 +95,16 @@ fn run(phase: &[Target], trial: &mut dyn Trial) -> Result<(), Vec<Refusal>> {
         let (count, mut earlier, mut refused) = (left.len(), BTreeSet::new(), Vec::new());
         let mut batch = Vec::from_iter(left.drain(..count.min(planner::BATCH)));
         batch.retain(|&target| {
-            let waits = releases::dependencies(target).iter().any(|name| earlier.contains(name));
+            let waits = crate::order::dependencies(target).iter().any(|name| earlier.contains(name));
             earlier.insert(target.name.clone());
             if waits {
                 return true;
             }
             let outcome = match planner::step(&*trial.state(), target, &files) {
                 Ok(Some(step)) => trial.execute(planner::restoring(step, target.restore).into()),
+                Ok(None) if matches!(target.wanted, Object::Namespace(_)) => {
+                    crate::pods::missing_network(&*trial.state()).map_or(Ok(()), |step| trial.execute(step.into()))
+                }
                 Ok(None) => Ok(()),
                 Err(why) => Err(ControlError::InvalidArgument(why)),
             };

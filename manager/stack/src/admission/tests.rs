@@ -84,7 +84,7 @@ impl Store {
     /// Runs the leader's planner, with the steps of each plan in any order. It must reach every target.
     fn run(&mut self, request: Request) -> Answer {
         let (stack, dry) = (request.wanted.name.clone(), Request { dry_run: true, ..request });
-        let (tried, Decision { answer, targets }) =
+        let (tried, Decision { answer, targets, .. }) =
             (self.decide(&dry).answer, self.decide(&Request { dry_run: false, ..dry }));
         assert_eq!((&tried.refusals, &tried.text), (&answer.refusals, &answer.text));
         if targets.is_empty() {
@@ -220,7 +220,7 @@ fn a_token_takes_neither_a_closed_path_nor_a_host_from_a_route_for_all() {
     let mut store = Store::new();
     let is_allowed = |store: &Store, host: &str| {
         let request = store.request("demo", &file(&[("web", &format!("x-route: {host}"))])).unwrap();
-        StackLimit(["demo".to_owned()].into()).check_request(&request, &*store.0.state()).is_ok()
+        StackLimit::of_token(["demo".to_owned()]).check_request(&request, &*store.0.state()).is_ok()
     };
     store.apply("demo", &file(&[("web", "x-route: own.test")]));
     store.apply("other", &file(&[("admin", GUARDED)]));

@@ -113,7 +113,10 @@ fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
         Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
             let service = state.service_named(name)?;
             let spec = Box::new(Spec(observe::with_network_names(&service.spec, state)));
-            (name, Earlier::Service { spec, has_completed: crate::releases::has_completed(&service, state) })
+            let has_completed = crate::one_offs::has_completed(&service, state);
+            let was_running =
+                !has_completed && !service.spec.mode.is_job() && state.rollout(&service, state.now()).ready > 0;
+            (name, Earlier::Service { spec, has_completed, was_running })
         }
         Step::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
         _ => return None,

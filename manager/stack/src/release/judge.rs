@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_backend::state::{ClusterState, Rollout};
 use skep_proto::model::container::Mount;
+use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::{Cause, Failure, Part, Undo};
 use skep_proto::model::{Service, Timestamp, dependency};
@@ -14,6 +15,8 @@ use super::status::{ServiceStatus, end_of};
 
 /// How long a service must stay ready, as with Docker's client.
 const STABLE: Duration = Duration::from_secs(5);
+/// How long a task without any check of its readiness must run before it counts as serving.
+const STARTED: Duration = Duration::from_secs(1);
 /// Without a health check, a database is ready before it accepts connections, and its clients crash until it does.
 const WARM_UP: Duration = Duration::from_secs(60);
 /// Kubernetes' default progress deadline.
@@ -62,6 +65,13 @@ impl Member {
         self.service.spec.mounts().any(Mount::is_writable_storage)
     }
 
+    /// Whether its tasks prove that they are ready.
+    fn is_checked(&self) -> bool {
+        let spec = &self.service.spec;
+        let mut checks = spec.task.containers.iter().flat_map(|container| &container.healthcheck);
+        spec.mode.is_job() || AwaitedPorts::of(spec, true).is_some() || checks.any(|check| check.test != ["NONE"])
+    }
+
     fn is_stable(&self, now: Timestamp) -> bool {
         let is_watched = matches!(self.update(), Some(UpdateState::Updating | UpdateState::RollbackStarted));
         !is_watched && (self.service.spec.mode.is_job() || now >= self.rollout.ready_at.after(STABLE))
@@ -104,6 +114,7 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
     // A task that has just crashed is ready for a moment at each attempt, and a canary has only some of the requests.
     let is_doubtful = |member: &Member| {
         member.service.canary.is_some()
+            || (!member.is_checked() && now < member.rollout.ready_at.after(STARTED))
             || (member.rollout.last_failure.is_some_and(|(at, _)| at >= began) && !member.is_stable(now))
     };
     if unready.is_some() || members.iter().any(is_doubtful) { Verdict::Pending } else { Verdict::Serving }

@@ -5,7 +5,8 @@
 //! | `begin` | what a new release waits for, takes over, and keeps for an undo |
 //! | `ports` | which published ports its new tasks must accept connections on |
 //! | `judge` | whether it has succeeded or failed |
-//! | `undo` | which services return after a failure, and the steps for that |
+//! | `undo_choice` | which services return after a failure |
+//! | `undo` | the steps for that |
 //! | `status` | what a client is shown |
 
 pub(crate) mod begin;
@@ -15,6 +16,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 pub(crate) mod undo;
+mod undo_choice;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,42 +1,100 @@
 //! Asks nodes which published ports accept connections before an update, so that new tasks must accept them too.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
+use skep_plan::{Refusal, Wanted};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::service::{PortConfig, Protocol};
+use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::survey::SurveyQuery;
-use skep_proto::model::{ContainerId, NodeState, ServiceSpec, Task, TaskState};
+use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState, route};
 
 use crate::record::{Object, Target};
 
+/// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes.
 pub async fn record(backend: &Backend, state: &dyn ClusterState, targets: &mut [Target]) {
     if !state.managers_support(Feature::Stacks) {
         return;
     }
+    let published =
+        Vec::from_iter(state.services().into_iter().filter(|service| service.spec.ports().next().is_some()));
+    let mut updates = Vec::new();
+    for target in targets {
+        let Object::Service { spec, .. } = &mut target.wanted else { continue };
+        let is_before = |old: &&Arc<Service>| {
+            let in_mesh = old.spec.ports().filter(|port| port.mode == PublishMode::Ingress);
+            old.spec.annotations.name == target.name || { in_mesh }
+                .any(|port| spec.0.ports().any(|own| own.overlaps(port)))
+        };
+        updates.push((Vec::from_iter(published.iter().filter(is_before).cloned()), &mut spec.0));
+    }
+    let before = Vec::from_iter(updates.iter().flat_map(|(before, _)| before).map(|old| old.id));
+    let open = listening(backend, state, before).await;
+    for (before, spec) in updates {
+        let ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
+        if let Some(update) = &mut spec.update {
+            update.awaited_ports = ports.into_iter().collect();
+        }
+    }
+}
+
+/// The routes and published ports that work, and would lead to a port on which the present tasks do not listen. Each is a
+/// refusal if the plan keeps those tasks.
+pub async fn misdirected(backend: &Backend, state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
+    let all = wanted.services.iter().filter_map(|(name, spec)| Some((state.service_named(name)?, spec)));
+    let moved = Vec::from_iter(all.filter(|(old, new)| {
+        old.spec.ports().any(|port| new.ports().any(|own| own.overlaps(port) && own.target != port.target))
+            || !rerouted(&old.spec, new).is_empty()
+    }));
+    let before = Vec::from_iter(moved.iter().map(|(old, _)| old.id));
+    let open = listening(backend, state, before).await;
+    let refusal = |(old, new): (Arc<Service>, &ServiceSpec)| {
+        let (name, open) = (&new.annotations.name, open.get(&old.id)?);
+        let routed = rerouted(&old.spec, new).into_iter().filter(|(from, _)| open.contains(from)).map(|(_, to)| to);
+        let port = awaited(&old.spec, new, Some(open)).into_iter().chain(routed).find(|port| !open.contains(port))?;
+        let message = format!(
+            "{name} does not listen on port {port}, so a route or published port would stop working: correct it, or add --force"
+        );
+        Some(Refusal { about: name.clone(), message })
+    };
+    moved.into_iter().filter_map(refusal).collect()
+}
+
+/// The old and the new port of each route that gets another.
+fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
+    let ports = |spec: &ServiceSpec| {
+        let forwarded = route::of(&spec.annotations.labels).into_iter().filter(|route| route.redirect_to.is_empty());
+        BTreeMap::from_iter(forwarded.map(|route| (route.address(), route.port)))
+    };
+    let before = ports(old);
+    ports(new)
+        .into_iter()
+        .filter_map(|(address, to)| Some((*before.get(&address)?, to)))
+        .filter(|(from, to)| from != to)
+        .collect()
+}
+
+/// The ports of the oldest running task of each service whose node answers.
+async fn listening(
+    backend: &Backend,
+    state: &dyn ClusterState,
+    services: Vec<ServiceId>,
+) -> BTreeMap<ServiceId, BTreeSet<u16>> {
     let can_answer = |task: &Task| {
         let node = task.node.and_then(|id| state.node(id));
         task.status.state == TaskState::Running && node.is_some_and(|node| node.state == NodeState::Ready)
     };
-    let (mut updates, mut nodes, mut query) = (Vec::new(), BTreeSet::new(), SurveyQuery::default());
-    for target in targets {
-        let Object::Service { spec, .. } = &mut target.wanted else { continue };
-        let Some(old) = state.service_named(&target.name).filter(|old| old.spec.ports().next().is_some()) else {
-            continue;
-        };
-        let task = state.tasks_of(old.id).into_iter().filter(can_answer).min_by_key(|task| task.meta.created_at);
-        let container = task.as_ref().map(|task| ContainerId::of_task(task.id, 0).to_string());
-        nodes.extend(task.and_then(|task| task.node));
-        query.listening.extend(container.clone());
-        updates.push((&mut spec.0, old, container));
-    }
-    let surveys = backend.survey(nodes.into_iter().collect(), &query).await;
-    for (spec, old, container) in updates {
-        let open = container.and_then(|id| surveys.values().find_map(|survey| survey.listening.get(&id)));
-        let ports = awaited(&old.spec, spec, open);
-        spec.update.iter_mut().for_each(|update| update.awaited_ports.clone_from(&ports));
-    }
+    let oldest = |id| state.tasks_of(id).into_iter().filter(can_answer).min_by_key(|task| task.meta.created_at);
+    let tasks = BTreeMap::from_iter(
+        services.into_iter().filter_map(oldest).map(|task| (ContainerId::of_task(task.id, 0).to_string(), task)),
+    );
+    let nodes = BTreeSet::from_iter(tasks.values().filter_map(|task| task.node));
+    let query = SurveyQuery { listening: tasks.keys().cloned().collect(), ..SurveyQuery::default() };
+    let found =
+        backend.survey(nodes.into_iter().collect(), &query).await.into_values().flat_map(|survey| survey.listening);
+    found.filter_map(|(container, ports)| Some((tasks.get(&container)?.service?, ports))).collect()
 }
 
 /// `open` are the ports of a task of `old`. Without such a task, what its own update awaited still counts.

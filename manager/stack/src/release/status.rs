@@ -110,7 +110,7 @@ fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
     } else if task.desired == TaskState::Ready {
         Some(format!("waits for {}", service.spec.annotations.labels.get(DEPENDS_ON_LABEL)?.replace(',', ", ")))
     } else if task.status.state == TaskState::Starting {
-        let ports = Vec::from_iter(AwaitedPorts::of(&service.spec, is_updating)?.ports.iter().map(u16::to_string));
+        let ports = Vec::from_iter(AwaitedPorts::of(&service.spec, true)?.ports.iter().map(u16::to_string));
         Some(format!("waits until it is healthy or listens on port {}", ports.join(", ")))
     } else {
         None

@@ -75,6 +75,8 @@ fn a_database_that_runs_is_not_downgraded() {
     for (failing, expected, kept) in [
         ("db=db:2 web=crashes", "db=db:2 web=x:1", "demo_db"),
         ("pg=db:2 web=crashes", "pg=db:2 web=x:1", "demo_pg"),
+        ("cache=x:1 db=db:2 web=crashes", "cache=x:1 db=db:2 web=x:1", "demo_cachedemo_db"),
+        ("new=crashes web=db:1", "web=db:1", "demo_web"),
         ("pg=db:1 web=crashes", "db=db:1 web=x:1", ""),
     ] {
         let mut fake = cluster("db=db:1 web=x:1");
@@ -92,7 +94,7 @@ fn crashes_beside_a_database_that_has_just_started_are_no_verdict() {
     pass(&mut fake, 40);
     assert_eq!(states(&fake), ["applied", "in progress"]);
     pass(&mut fake, 40);
-    assert_eq!((&*running(&fake), states(&fake)), ("app=crashes db=db:1 web=x:1", vec!["applied", "failed"]));
+    assert_eq!((&*running(&fake), states(&fake)), ("db=db:1 web=x:1", vec!["applied", "failed, undone"]));
 }
 
 #[test]
@@ -164,4 +166,26 @@ fn an_update_awaits_the_published_ports_that_accepted() {
     let (old, new) = (spec("'80:80', '443:443', '53:53/udp', '9:9'"), spec("'80:8000', '443:443', '53:53/udp', '1:1'"));
     assert_eq!(ports::awaited(&old, &new, Some(&[9, 53, 80].into())), [8000]);
     assert_eq!(ports::awaited(&old, &new, None), [0; 0]);
+}
+
+#[test]
+fn a_first_release_stays_and_a_worker_that_is_never_restarted_returns() {
+    let mut fake = cluster("web=x:1 worker=crashes");
+    assert_eq!((&*running(&fake), states(&fake)), ("web=x:1 worker=crashes", vec!["failed"]));
+    fake.rollouts.get_mut("waits").unwrap().has_given_up = true;
+    for image in ["db:1", "waits"] {
+        fake.apply(&format!("services: {{worker: {{image: '{image}', restart: 'no'}}}}"));
+    }
+    assert_eq!((&*running(&fake), failure(&fake).cause), ("worker=db:1", Cause::GaveUp));
+}
+
+#[test]
+fn a_service_does_not_return_to_a_port_that_a_remaining_one_has_taken() {
+    let mut fake = cluster("db=db:1");
+    let file =
+        |more: &str| format!("services: {{db: {{image: 'db:2', volumes: ['data:/d']{more}}}}}\nvolumes: {{data: }}");
+    fake.apply(&file("}, proxy: {image: x, ports: ['80:80']"));
+    fake.apply(&file(", ports: ['80:80']}, new: {image: crashes"));
+    pass(&mut fake, 10);
+    assert_eq!((&*running(&fake), failure(&fake).undo.restored.len()), ("db=db:2", 0));
 }

@@ -3,7 +3,6 @@
 //! The writes are an apply of their own, with the next number. So they and a client's apply exclude each other, and no
 //! plan is made of a stack that is half undone.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -33,7 +32,7 @@ pub struct Replaced {
 #[serde(rename_all = "snake_case")]
 pub enum Earlier {
     Network(#[serde(with = "skep_docker_json::as_json")] NetworkSpec),
-    Service { spec: Box<Spec>, has_completed: bool },
+    Service { spec: Box<Spec>, has_completed: bool, was_running: bool },
 }
 
 impl Stored for Replaced {
@@ -51,7 +50,7 @@ impl Replaced {
         (self.service().is_some(), self.name.clone())
     }
 
-    fn service(&self) -> Option<&ServiceSpec> {
+    pub(super) fn service(&self) -> Option<&ServiceSpec> {
         match &self.earlier {
             Earlier::Service { spec, .. } => Some(&spec.0),
             Earlier::Network(_) => None,
@@ -70,7 +69,7 @@ pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure:
         None => true,
     };
     if one.release.can_undo && is_own && culprit.as_ref().is_some_and(wants_undo) {
-        failure.undo = choose(state, one, &failure.service, now);
+        failure.undo = super::undo_choice::choose(state, one, &failure.service, now);
     }
     if failure.undo.is_empty() && failure.cause != Cause::RolledBack {
         State::Failed(failure)
@@ -79,58 +78,10 @@ pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure:
     }
 }
 
-fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &str, now: Timestamp) -> Undo {
-    let (replaced, mut undo) = (Replaced::all(state, one), Undo::default());
-    let earlier = BTreeMap::from_iter(replaced.iter().filter_map(|(_, one)| Some((&one.name, one.service()?))));
-    let mut gone = earlier.clone();
-    gone.retain(|name, _| !one.release.services.contains_key(*name) && state.service_named(name).is_none());
-    for (name, part) in &one.release.services {
-        let Some(member) = Member::of(state, name, now).filter(|member| is_untouched(one, &member.service)) else {
-            continue;
-        };
-        let spec = &member.service.spec;
-        let has_new_data =
-            name != culprit && member.has_storage() && member.rollout.has_started && member.rollout.failed.is_none();
-        let returns = match &spec.update {
-            Some(update) => update.failure_action == FailureAction::Rollback,
-            // A one-off. If it keeps failing, it would keep trying its migration under the earlier release.
-            None => member.rollout.failed.is_some() && !member.rollout.has_given_up,
-        };
-        if *part == Part::Created {
-            // Under its old name, the same image can read the data.
-            let is_renamed = gone
-                .values()
-                .any(|old| share_storage(old, spec) && old.task.images().next() == spec.task.images().next());
-            if has_new_data && !is_renamed {
-                gone.retain(|_, old| !share_storage(old, spec));
-                undo.kept.insert(name.clone());
-            } else if !(spec.update.is_none() && member.rollout.is_busy) {
-                // The exception is a one-off that runs, and may be a migration.
-                undo.removed.insert(name.clone());
-            }
-        } else if earlier.contains_key(name) && (returns || member.is_rolled_back()) {
-            let into = if has_new_data && !member.is_rolled_back() { &mut undo.kept } else { &mut undo.restored };
-            into.insert(name.clone());
-        }
-    }
-    undo.restored.extend(gone.into_keys().cloned());
-    // New services that have displaced nothing stay, so that the user can look at them.
-    if undo.restored.is_empty() {
-        undo.removed.clear();
-        undo.kept.retain(|name| earlier.contains_key(name));
-    }
-    undo
-}
-
 /// Whether nobody has given the service other tasks since the release.
-fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
+pub(super) fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
     let is_automatic_rollback = service.previous.is_none() && service.update_status.is_some();
     is_automatic_rollback || one.release.written.is_some_and(|written| service.spec_version <= written.index)
-}
-
-fn share_storage(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let mut written = one.mounts().filter(|mount| mount.is_writable_storage() && !mount.source.is_empty());
-    written.any(|mount| other.mounts().any(|own| own.is_writable_storage() && own.source == mount.source))
 }
 
 /// The next step of a release that is being undone, while no apply is open.
@@ -193,7 +144,7 @@ pub fn steps(state: &dyn ClusterState, apply: &Apply) -> Vec<Action> {
             Earlier::Network(_) if networks.iter().any(|network| network.spec.annotations.name == name) => None,
             Earlier::Network(spec) => Some(Step::CreateNetwork(spec)),
             Earlier::Service { .. } if !failure.undo.restored.contains(&name) => None,
-            Earlier::Service { spec, has_completed } => {
+            Earlier::Service { spec, has_completed, .. } => {
                 restore(state, &one, planner::with_ids(spec.0, &files), has_completed)
             }
         };

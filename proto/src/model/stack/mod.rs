@@ -31,7 +31,6 @@ pub struct Stack {
 #[serde(default)]
 pub struct StackChange {
     pub storage: Option<StackStorage>,
-    pub variables: Option<Variables>,
 }
 
 impl Stored for Stack {
@@ -51,9 +50,6 @@ impl Stack {
     pub fn with(mut self, change: StackChange) -> Self {
         if let Some(storage) = change.storage {
             self.storage = storage;
-        }
-        if let Some(variables) = change.variables {
-            self.variables = variables;
         }
         self
     }

@@ -154,9 +154,16 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     let running = Vec::from_iter(world.machines.iter().flat_map(|machine| machine.containers.running()));
     let is_returning = world.ordeal.is_none() && !world.is_calm(RETURN);
     let seems_to_run = |id| state.tasks_of_service(id).iter().any(|task| task.status.state == TaskState::Running);
+    let has_completed = |service: &Service| {
+        service.release.is_some_and(|release| release.has_completed)
+            || state.tasks_of_service(service.id).iter().any(|task| {
+                task.status.state == TaskState::Complete && !skep_proto::model::release::is_step(task.spec_version)
+            })
+    };
     let is_missing = |service: &&Arc<Service>| {
         matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1.. })
             && !service.pending_delete
+            && !has_completed(service)
             && running.iter().all(|unit| unit.spec.key.service != service.id)
             && !(is_returning && seems_to_run(service.id))
     };

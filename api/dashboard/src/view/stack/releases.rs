@@ -12,7 +12,7 @@ use skep_proto::quantity::count;
 use skep_stack::Revision;
 
 use super::{Past, short};
-use crate::view::apply::{Outcome, plan};
+use crate::view::apply::{Outcome, plan, seen};
 use crate::view::configuration::{difference_table, differences};
 use crate::view::{Context, command, when};
 
@@ -64,7 +64,7 @@ fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Markup 
                 @else if revision.state == Some(State::Running) { ", " (revision.status()) }
                 @else if is_current { ", current" }
                 small { (revision.source) @if !revision.summary.is_empty() { " · " (revision.summary) } }
-                @if let Some(failure) = revision.state.as_ref().and_then(State::failure) {
+                @if let Some(failure) = revision.state.as_ref().filter(|state| !state.is_open()).and_then(State::failure) {
                     small { (failure) @for line in failure.undo.lines() { br; (line) } }
                 }
             }
@@ -120,7 +120,7 @@ pub fn rollback(stack: &str, number: u64, outcome: &Result<Outcome, String>) -> 
                     (plan(&outcome.plan))
                     @for warning in &outcome.warnings { p.quiet { "Warning: " (warning) } }
                     p.quiet { "Data in volumes stays as it is, and no migration runs." }
-                    input type="hidden" name="seen" value=(outcome.fingerprint);
+                    (seen(outcome))
                     @if outcome.has_changes { button.primary { "Roll back" } }
                 }
             }

@@ -10,6 +10,7 @@ use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_docker_json::types::task::Task;
 use skep_proto::model::finding::Subject;
+use skep_proto::model::history::Failures;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::top::Top;
 use skep_proto::text::printable;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use super::cluster;
 use crate::client::output;
-use crate::client::{Client, whole};
+use crate::client::{Client, encode, whole};
 
 pub const POLL: Duration = Duration::from_millis(200);
 /// The pause between two requests is a tenth of the time so far, from this to [`POLL`].
@@ -81,7 +82,7 @@ pub async fn wait(
         };
         answered = Instant::now();
         logs.add(client, &mut services).await;
-        if matches!(state, State::Running | State::Succeeded) {
+        if matches!(state, State::Running | State::Succeeded | State::Failed(_)) {
             services.iter().for_each(|service| progress.report(service));
         }
         match state {
@@ -99,8 +100,7 @@ pub async fn wait(
             State::Undoing(failure) => {
                 // Now, since the undo may remove the task.
                 logs.report(client, failure.task.as_deref()).await;
-                progress
-                    .say(&format!("stack {stack}: {} has failed; returning to the earlier version", failure.service));
+                progress.say(&format!("stack {stack}: undoing the release: {}", printable(&failure.to_string())));
             }
             State::Succeeded => {
                 for ServiceStatus { name, .. } in services.iter().filter(|service| service.restarts_after_success) {
@@ -112,14 +112,13 @@ pub async fn wait(
                 bail!("another apply (revision {by_revision}) replaced this release while waiting for it")
             }
             State::Undone(failure) | State::Failed(failure) => {
-                let own = || logs.last.get(&failure.service).cloned().unwrap_or_default();
-                let (earlier, report) = (own(), logs.report(client, failure.task.as_deref()).await);
+                let mut report = logs.report(client, failure.task.as_deref()).await;
+                if report.lines.is_empty() && failure.task.is_some() {
+                    report.lines = recorded_lines(client, &failure.service).await.unwrap_or_default();
+                }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
                 let undo = String::from_iter(failure.undo.lines().iter().map(|line| format!("\n{line}")));
-                bail!(
-                    "{failure}{}{advice}{undo}",
-                    if report.lines.is_empty() && !earlier.lines.is_empty() { earlier } else { report }
-                );
+                bail!("{failure}{report}{advice}{undo}");
             }
         }
         if !timeout.is_zero() && start.elapsed() >= timeout {
@@ -157,8 +156,6 @@ impl std::fmt::Display for Report {
 #[derive(Default)]
 struct FailureLogs {
     by_task: BTreeMap<String, Report>,
-    /// By service.
-    last: BTreeMap<String, Report>,
 }
 
 impl FailureLogs {
@@ -170,7 +167,6 @@ impl FailureLogs {
             let report = self.report(client, service.failed.as_deref()).await;
             if let Some(line) = report.lines.last().map(|line| line.trim()).filter(|line| !line.is_empty()) {
                 service.trouble.extend(": ".chars().chain(line.chars().take(MAX_LINE_CHARS)));
-                self.last.insert(service.name.clone(), report);
             }
         }
     }
@@ -185,6 +181,15 @@ impl FailureLogs {
         }
         self.by_task[id].clone()
     }
+}
+
+/// What nodes have kept of the last failure of a service, whose tasks an undo may have removed.
+async fn recorded_lines(client: &Client, service: &str) -> anyhow::Result<Vec<String>> {
+    let found: Failures =
+        client.clone().with_version(None).get(&format!("/skep/failures?service={}", encode(service))).await?;
+    let lines =
+        found.failures.into_iter().max_by_key(|failure| failure.at).map(|failure| failure.lines).unwrap_or_default();
+    Ok(lines[lines.len().saturating_sub(LOG_LINES)..].iter().map(|line| line.trim_end().to_owned()).collect())
 }
 
 /// The commands that the dashboard suggests for a service.

@@ -73,6 +73,8 @@ fn mounted(given: &str, checkout: &Checkout) -> anyhow::Result<String> {
 pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> anyhow::Result<Answer> {
     let (mut sources, mut listings) = (BTreeMap::<String, Source>::new(), BTreeMap::<String, Listing>::new());
     let mut budget = Budget::default();
+    // A manager of 0.4.0 would remove the files.
+    request.needs_version_16 |= !request.offers.keep_files.is_empty();
     for _ in 0..MAX_ROUNDS {
         let answer = cluster::submit(client, request).await?;
         if answer.needs.is_empty() {

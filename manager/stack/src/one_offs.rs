@@ -1,32 +1,19 @@
-//! What an apply knows about releases: one-offs that have completed or failed, the order of dependencies, and the
-//! secrets of a rollback. Pure.
+//! One-offs in an apply: those that have failed run again, and a rollback repeats none that had completed. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
-use skep_plan::{Field, Fields, Observed, Plan, Step, Wanted, version_of};
+use skep_plan::{Field, Fields, Observed, Plan, Step, Wanted};
 use skep_proto::model::dependency::{self, Condition};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState, route};
 
 use crate::Revision;
-use crate::record::{Object, Target};
-
-#[cfg(test)]
-mod tests;
-
-/// Marks the target of a rollback. A leader of an earlier release ignores it, and updates the service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
-    /// It is a one-off that had completed with this spec.
-    pub has_completed: bool,
-}
 
 /// Adds what the plan lacks because it compares specs alone.
 pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &dyn ClusterState) {
     if wanted.is_return {
-        let notes = Vec::from_iter(plan.steps.iter().filter_map(|step| older_secrets(step, observed)));
+        let notes = Vec::from_iter(plan.steps.iter().filter_map(|step| crate::older_secrets::note(step, observed)));
         plan.notes.extend(notes);
         return;
     }
@@ -161,101 +148,5 @@ fn without_resolved(spec: &ServiceSpec) -> Fields {
     Fields::of(&spec)
 }
 
-/// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
-/// find a condition met by the other's old one.
-pub fn prepare(targets: &mut [Target], is_return: bool, completed: &BTreeSet<String>) {
-    for phase in targets.chunk_by_mut(|a, b| a.phase == b.phase) {
-        if !matches!(phase[0].wanted, Object::Service { .. }) {
-            continue;
-        }
-        let depths =
-            depths(BTreeMap::from_iter(phase.iter().map(|target| (target.name.clone(), dependencies(target)))));
-        phase.sort_by_key(|target| depths.get(&target.name).copied().unwrap_or(usize::MAX));
-        for target in phase.iter_mut().filter(|_| is_return) {
-            target.restore = Some(Restore { has_completed: completed.contains(&target.name) });
-        }
-    }
-}
-
-/// The names of the services that a target's service depends on.
-pub fn dependencies(target: &Target) -> Vec<String> {
-    let Object::Service { spec, .. } = &target.wanted else { return Vec::new() };
-    let all = dependency::read(&spec.0.annotations.labels).unwrap_or_default();
-    all.into_iter().map(|found| found.service).collect()
-}
-
-/// The length of the longest chain of dependencies below each service. Those in a cycle have none.
-fn depths(waits: BTreeMap<String, Vec<String>>) -> BTreeMap<String, usize> {
-    let (mut left, mut waited) = (BTreeMap::new(), BTreeMap::<&String, Vec<&String>>::new());
-    for (name, others) in &waits {
-        let others = Vec::from_iter(others.iter().filter(|other| waits.contains_key(*other)));
-        left.insert(name, others.len());
-        others.into_iter().for_each(|other| waited.entry(other).or_default().push(name));
-    }
-    let mut level = Vec::from_iter(left.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name));
-    let (mut depths, mut depth) = (BTreeMap::new(), 0);
-    while !level.is_empty() {
-        for name in std::mem::take(&mut level) {
-            depths.insert(name.clone(), depth);
-            for other in waited.remove(name).unwrap_or_default() {
-                let count = left.entry(other).or_insert(1);
-                *count -= 1;
-                level.extend((*count == 0).then_some(other));
-            }
-        }
-        depth += 1;
-    }
-    depths
-}
-
-fn secrets(spec: &ServiceSpec) -> BTreeSet<String> {
-    spec.files().filter(|(kind, _)| *kind == FileKind::Secret).map(|(_, name)| name.to_owned()).collect()
-}
-
-/// `NAME` of `NAME-2`.
-fn first_version(name: &str) -> &str {
-    name.rsplit_once('-').map(|(first, _)| first).filter(|first| version_of(name, first).is_some()).unwrap_or(name)
-}
-
-/// Today's secret for each one of `old` that `present` has replaced: by its file in the container, or else by its name.
-fn successors(old: &ServiceSpec, present: &ServiceSpec) -> BTreeMap<String, String> {
-    let by_file = |spec: &ServiceSpec| -> BTreeMap<String, String> {
-        let all = spec.task.containers.iter().take(1).flat_map(|container| &container.secrets);
-        all.filter_map(|one| Some((one.file.as_ref()?.name.clone(), one.name.clone()))).collect()
-    };
-    let (files, names) = (by_file(present), secrets(present));
-    let same_name =
-        |old: String| Some((old.clone(), names.iter().find(|n| first_version(n) == first_version(&old))?.clone()));
-    let gone = secrets(old).into_iter().filter(|name| !names.contains(name));
-    let mut all = BTreeMap::from_iter(gone.filter_map(same_name));
-    all.extend(by_file(old).into_iter().filter_map(|(file, name)| Some((name, files.get(&file)?.clone()))));
-    all.retain(|old, today| old != today);
-    all
-}
-
-fn older_secrets(step: &Step, observed: &Observed) -> Option<String> {
-    let Step::ChangeService { name, spec, .. } = step else { return None };
-    let all = successors(spec, &observed.services.get(name)?.spec);
-    let pairs = Vec::from_iter(all.iter().map(|(old, today)| format!("{old} in place of {today}"))).join(", ");
-    (!all.is_empty())
-        .then(|| format!("service {name} gets an older secret again ({pairs}); --keep-secrets keeps today's"))
-}
-
-impl Revision {
-    /// The revision with the secrets that the stack's services have now. `present` are their specs.
-    #[must_use]
-    pub fn with_secrets_of(&self, present: &[ServiceSpec]) -> Self {
-        let mut revision = self.clone();
-        let of_service = |spec: &ServiceSpec| Some(successors(self.wanted.services.get(&spec.annotations.name)?, spec));
-        // Also for services that the rollback creates again.
-        let all = BTreeMap::from_iter(present.iter().filter_map(of_service).flatten());
-        for (name, spec) in &mut revision.wanted.services {
-            let own = present.iter().find(|spec| spec.annotations.name == *name).and_then(of_service);
-            spec.rename_files(|kind, old| match kind {
-                FileKind::Secret => own.as_ref().unwrap_or(&all).get(old).cloned(),
-                FileKind::Config => None,
-            });
-        }
-        revision
-    }
-}
+#[cfg(test)]
+mod tests;

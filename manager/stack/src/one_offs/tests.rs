@@ -3,10 +3,9 @@ use std::sync::Arc;
 use skep_backend::stacks::Step as Write;
 use skep_proto::model::release::{PreDeployRun, Release};
 
-use super::*;
 use crate::decide::decide;
 use crate::fake::Fake;
-use crate::record::Stage;
+use crate::record::{Object, Stage, Target};
 use crate::{Request, kept_images};
 
 /// `app` sorts before `migrate`, which it waits for.
