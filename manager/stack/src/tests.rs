@@ -40,12 +40,12 @@ fn an_apply_makes_its_objects_and_a_revision_and_keeps_no_target() {
     assert!(fake.apply(&text).text.ends_with("stack demo: 5 to create\n"));
     assert_eq!((images(&fake), revisions(&fake)), (vec!["demo_a x:1".to_owned(), "demo_b x:1".to_owned()], vec![1]));
     assert_eq!(fake.services["demo_a"].spec.task.containers[0].secrets[0].id, fake.secrets()[0].id);
-    assert_eq!(fake.documents.len(), 1, "only its record is left");
+    assert_eq!(records(&fake), 1, "only its record is left");
     assert_eq!(fake.apply(&text).text, "stack demo: no changes\n");
     assert_eq!(revisions(&fake), [1]);
     fake.now = fake.now.after(Duration::from_secs(24 * 3600));
     fake.settle();
-    assert!(fake.documents.is_empty());
+    assert_eq!(records(&fake), 0);
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn documents_that_cannot_be_read_end_their_apply() {
         let path = fake.documents(prefix)[0].path.clone();
         Arc::make_mut(fake.documents.get_mut(&path).unwrap()).content = SecretData("{".into());
         fake.settle();
-        assert!(fake.last().record.failures[0].contains("cannot be read") && fake.documents.len() == 1);
+        assert!(fake.last().record.failures[0].contains("cannot be read") && records(&fake) == 1);
     }
 }
 
@@ -188,7 +188,7 @@ fn configs_go_with_the_last_revision_that_needs_them() {
     let names: Vec<String> = fake.configs().iter().map(|config| config.spec.annotations.name.clone()).collect();
     let files: Vec<String> = names.into_iter().filter(|name| !name.contains(".revision.")).collect();
     assert_eq!(files, (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
-    assert_eq!(fake.documents.len(), 5, "the records of the last applies");
+    assert_eq!(records(&fake), 5, "the records of the last applies");
 }
 
 #[test]
@@ -212,6 +212,11 @@ fn specs_that_no_reader_of_files_makes_are_refused() {
         sent["wanted"]["services"]["demo_a"] = spec.clone();
         assert!(!serde_json::from_value(sent).is_ok_and(|request| check(&request).is_ok()), "{spec}");
     }
+}
+
+/// The number of documents beside releases.
+fn records(fake: &Fake) -> usize {
+    fake.documents.len() - fake.documents("releases.skep/").len()
 }
 
 fn configs(fake: &Fake) -> Vec<String> {

@@ -214,6 +214,12 @@ fn a_failed_dependency_fails_the_update_and_does_not_keep_the_old_release_down()
         assert_eq!(running(&world, id), ["1"]);
 
         deploy(&mut world, migrate, "3", &[]);
+        if condition == RestartCondition::OnFailure {
+            // The attempt that runs is left to end.
+            end(&mut world, migrate, |_| true, TaskState::Failed);
+            world.pass(MOMENT);
+        }
+        assert_eq!(running(&world, migrate), ["3"]);
         deploy(&mut world, id, "2", &[]);
         end(&mut world, migrate, |_| true, TaskState::Complete);
         world.pass(MOMENT);

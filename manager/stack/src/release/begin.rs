@@ -12,7 +12,7 @@ use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::text::clip;
 
 use super::StoredRelease;
-use super::judge::Member;
+use super::judge::{Member, STARTED};
 use super::undo::{Earlier, Replaced};
 use crate::record::Spec;
 use crate::{Accepted, Answer, Request, observe};
@@ -67,7 +67,8 @@ impl NewRelease {
         };
         let open = StoredRelease::all(state, &plan.stack).into_iter().filter(|one| one.release.state.is_open());
         for other in open.filter(|one| one.release.services.keys().any(is_concerned)) {
-            let is_serving = other.is_serving(state, now);
+            // A script may apply again as soon as it sees the tasks run.
+            let is_serving = other.is_serving(state, now.after(STARTED));
             release.supersedes.insert(other.release.number, is_serving);
             let remaining = other
                 .release

@@ -16,7 +16,7 @@ use super::status::{ServiceStatus, end_of};
 /// How long a service must stay ready, as with Docker's client.
 const STABLE: Duration = Duration::from_secs(5);
 /// How long a task without any check of its readiness must run before it counts as serving.
-const STARTED: Duration = Duration::from_secs(1);
+pub const STARTED: Duration = Duration::from_secs(1);
 /// Without a health check, a database is ready before it accepts connections, and its clients crash until it does.
 const WARM_UP: Duration = Duration::from_secs(60);
 /// Kubernetes' default progress deadline.
@@ -74,7 +74,8 @@ impl Member {
 
     fn is_stable(&self, now: Timestamp) -> bool {
         let is_watched = matches!(self.update(), Some(UpdateState::Updating | UpdateState::RollbackStarted));
-        !is_watched && (self.service.spec.mode.is_job() || now >= self.rollout.ready_at.after(STABLE))
+        let has_no_process = self.service.spec.mode.is_job() || self.rollout.wanted == 0;
+        !is_watched && (has_no_process || now >= self.rollout.ready_at.after(STABLE))
     }
 
     fn dependencies(&self) -> Vec<String> {
