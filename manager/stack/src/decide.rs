@@ -90,7 +90,8 @@ pub fn decide(
     remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_tasks(step, &refusal.about)));
     plan.refusals.extend(remarks.misdirected);
     plan.losses.extend(remarks.losses);
-    plan.losses.extend(skep_plan::variables::losses(wanted, &observed));
+    let variables = skep_plan::variables::losses(wanted, &observed).into_iter();
+    plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
     crate::writers::check(&mut plan, request, state);
     remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
     one_offs::complete(&mut plan, wanted, &observed, state);

@@ -128,6 +128,17 @@ impl History {
         }
     }
 
+    /// Whether it had a value only in releases that have been undone as a whole.
+    pub(crate) fn is_variable_undone(&self, name: &str) -> bool {
+        let is_undone = |one: &Revision| {
+            !one.is_partly_replaced
+                && matches!(&one.state, Some(State::Undone(failure)) if failure.undo.kept.is_empty())
+        };
+        let has_value = |one: Option<&Revision>| Some(one?.wanted.directives.variables.as_ref()?.set.contains(name));
+        has_value(self.revisions.last()) == Some(true)
+            && has_value(self.revisions.iter().rfind(|one| !is_undone(one))) == Some(false)
+    }
+
     /// The last apply's stack, with `restored` as they were before the revision `failed`. That is no manual change.
     fn undone(&self, failed: u64, restored: &BTreeSet<String>) -> Option<Wanted> {
         let mut wanted = self.last_wanted()?.clone();

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde_json::json;
 use skep_docker_json::types::task::Task;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::history::Failures;
@@ -239,9 +240,12 @@ impl Progress {
     fn report(&mut self, state: &ServiceStatus) {
         let ServiceStatus { name, ready, wanted, update, trouble, .. } = state;
         let line = match self.show {
-Show::Json => serde_json::json!({"message": trouble, "ready": ready, "service": name, "update": update, "wanted": wanted}).to_string(),
-Show::Text | Show::Nothing => printable(&format!("{name}: {}", state.summary())).into_owned(),
-};
+            Show::Json => {
+                json!({"message": trouble, "ready": ready, "service": name, "update": update, "wanted": wanted})
+                    .to_string()
+            }
+            Show::Text | Show::Nothing => printable(&format!("{name}: {}", state.summary())).into_owned(),
+        };
         if self.reported.get(&state.name) == Some(&line) {
             return;
         }
