@@ -82,12 +82,11 @@ fn lines_reach_a_syslog_server_once_though_it_and_the_daemon_restart() {
         ensure!(std::fs::read_to_string(path)?.trim_end().ends_with("000300"), "not yet");
         Ok(())
     });
+    let (log, _) = log_files(&lab, "box").into_iter().find(|(path, _)| path.extension().unwrap() == "log").unwrap();
     lab.docker("m1", "exec box touch /go").unwrap();
     lab.lab("kill m1").unwrap();
     eventually("the container has written", || {
-        let written = std::fs::read_dir(lab.daemon_root("m1").join("containers"))?.next().context("a container")??;
-        let log = written.path().join(format!("{}-json.log", written.file_name().to_string_lossy()));
-        ensure!(std::fs::read_to_string(log)?.contains("\"400\\n\""), "not yet");
+        ensure!(std::fs::read_to_string(&log)?.contains("\"400\\n\""), "not yet");
         Ok(())
     });
     lab.lab("start m1").unwrap();
