@@ -4,6 +4,7 @@
 //! for the containers of a [`Takeover`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
@@ -14,7 +15,7 @@ use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
 use skep_proto::model::stack::storage::MountPoint;
 use skep_proto::model::survey::{FoundContainer, StorageOrder};
-use skep_proto::model::{NodeId, ServiceMode};
+use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
 
 use crate::Request;
 use crate::observe::is_of;
@@ -63,6 +64,44 @@ pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) {
         }
     }
     plan.steps.sort_by_key(|step| !matches!(step, Step::RemoveService { name, .. } if first.contains(name)));
+    for refusal in handovers(plan, &new, &wanted.name, state) {
+        if request.how.force {
+            plan.notes.push(refusal.message);
+        } else {
+            plan.refusals.push(refusal);
+        }
+    }
+}
+
+/// Storage that passes between two services that both stay. The new writer cannot wait for the old one's update, which
+/// often depends on it.
+fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &dyn ClusterState) -> Vec<Refusal> {
+    if new.is_empty() {
+        return Vec::new();
+    }
+    let planned = BTreeMap::from_iter(plan.steps.iter().filter_map(|step| match step {
+        Step::ChangeService { name, spec, .. } => Some((name, Some(&spec.task))),
+        Step::RemoveService { name, .. } => Some((name, None)),
+        _ => None,
+    }));
+    let refusal = |old: &Arc<Service>| {
+        let name = &old.spec.annotations.name;
+        let next = planned.get(name).copied().unwrap_or(Some(&old.spec.task))?;
+        // Its tasks count and not its spec: an earlier apply may have dropped the mount a moment ago.
+        let mut tasks = state.tasks_of(old.id);
+        tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
+        let dropped = tasks.iter().flat_map(|task| task.spec.written()).filter(|source| !next.writes_to(source));
+        let taken = |its: MountSource| new.iter().find(|(_, source)| source.overlaps(&its));
+        let (MountPoint { service: successor, .. }, source) =
+            BTreeSet::from_iter(dropped).into_iter().find_map(taken)?;
+        let message = format!(
+            "{successor} would write to {source} while the present tasks of {name} still do: run `skep service rm \
+             {name}` first, which keeps its data; --force runs both"
+        );
+        Some(Refusal { about: successor.clone(), message })
+    };
+    let is_of_compose = |old: &&Arc<Service>| old.spec.storage.is_some() && is_of(&old.spec.annotations, stack);
+    state.services().iter().filter(is_of_compose).filter_map(refusal).collect()
 }
 
 /// The mounts with which the plan lets a service write to storage for the first time.

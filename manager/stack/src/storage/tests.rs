@@ -145,6 +145,7 @@ impl Site {
         let mut world = World::new(&NODES);
         world.add_service(key, 1).task(1, node, TaskState::Running);
         world.tasks[0].service = Some(self.fake.services[&format!("{STACK}_{key}")].id);
+        world.tasks[0].spec = self.spec(key).task.clone().into();
         self.fake.tasks.append(&mut world.tasks);
     }
 
@@ -508,4 +509,21 @@ fn a_project_of_compose_is_taken_over_where_its_data_is() {
         "the container dump on node w1 writes to /opt/demo/db too, and keeps running",
     ];
     assert_eq!(site.notes[2..], expected);
+}
+
+#[test]
+fn storage_passes_to_another_service_only_after_its_writer_has_stopped() {
+    let mut site = Site::new();
+    site.apply(&["app: volumes: ['v:/v']"], "v: ").unwrap();
+    site.start("app", "w1");
+    let split = ["app: depends_on: [db]", "db: volumes: ['v:/v']"];
+    for _ in 0..2 {
+        let refusal = site.apply(&split, "v: ").unwrap_err();
+        assert!(refusal.starts_with("demo_db would write to the volume demo_v while the present tasks"), "{refusal}");
+        site.apply(&["app: init: true"], "v: ").unwrap();
+    }
+    site.fake.tasks.clear();
+    site.apply(&split, "v: ").unwrap();
+    site.start("db", "w1");
+    site.apply(&["app: volumes: ['v:/v']", split[1]], "v: ").expect("services may share it");
 }
