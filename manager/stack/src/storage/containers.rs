@@ -44,7 +44,13 @@ impl<'a> Project<'a> {
                 if self.known.entries.iter().all(|known| known.name != name) {
                     let kind = StorageKind::NodePath { path: path.clone(), node: Some(node) };
                     let mounts = [MountPoint::of(&member.spec, mount)].into();
-                    self.known.entries.push(Storage { name, kind, origin: Origin::External, mounts });
+                    self.known.entries.push(Storage {
+                        name,
+                        kind,
+                        origin: Origin::External,
+                        mounts,
+                        is_replaced: false,
+                    });
                 }
             }
         }

@@ -1,10 +1,11 @@
-//! A start on empty storage beside data or backups. Whichever step finds one, it becomes a loss here.
+//! A start on empty or outdated storage beside data or backups. Whichever step finds one, it becomes a loss here.
 
 use std::collections::BTreeSet;
 
 use skep_plan::checkout::PathKind;
 use skep_plan::{Loss, Ownership, Wanted, ownership};
 use skep_proto::labels::RESTORE_FROM_LABEL;
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::container::Mount;
 use skep_proto::model::stack::storage::{MountPoint, Origin, SLOT, Storage, StorageKind, folder_words};
 
@@ -86,6 +87,19 @@ impl EmptyStart {
     }
 }
 
+/// Warnings about the targets that return to other storage. The user has asked for that revision, so they are no losses.
+pub(super) fn after_rollback(present: &ServiceSpec, earlier: &ServiceSpec) -> Vec<String> {
+    let warning = |mount: &Mount| {
+        let back = earlier.mounts().find(|back| back.target == mount.target)?;
+        let (from, to) = (Storage::of_mount(present, mount)?, Storage::of_mount(earlier, back)?);
+        let (service, target) = (&present.annotations.name, &mount.target);
+        (from.key() != to.key()).then(|| {
+            format!("service {service}: {target} returns to {}, without what was written to {}", to.name, from.name)
+        })
+    };
+    present.mounts().filter(|mount| !mount.read_only).filter_map(warning).collect()
+}
+
 impl Project<'_> {
     pub(super) fn starts_empty(&mut self, member: usize, name: &str, beside: Beside) {
         let service = self.members[member].name().to_owned();
@@ -99,6 +113,8 @@ impl Project<'_> {
         let is_mounted = |old: &Storage| keys.contains(old.key()) || keys.iter().any(|key| overlap(key, old.key()));
         let left = self.known.entries.iter().filter(|old| !is_mounted(old));
         let left = Vec::from_iter(left.filter_map(|old| Some((old, self.place_of_data(old)?))));
+        let in_use = self.existing.iter().flat_map(|service| Storage::of_service(&service.spec));
+        let in_use = BTreeSet::from_iter(in_use.map(|storage| storage.key().to_owned()));
         let history = if left.is_empty() { None } else { History::of(self.state, self.stack).ok() };
         let has_left = |service: &String| {
             let last = history.as_ref().and_then(History::last_wanted);
@@ -110,10 +126,7 @@ impl Project<'_> {
         let mut found = Vec::new();
         for member in self.members.iter().filter(|member| !member.may_start_empty()) {
             for mount in member.spec.mounts() {
-                let Some(new) = Storage::of_mount(&member.spec, mount).filter(|new| self.is_new(member, mount, new))
-                else {
-                    continue;
-                };
+                let Some(new) = Storage::of_mount(&member.spec, mount) else { continue };
                 let own = MountPoint::of(&member.spec, mount);
                 let is_own = |was: &MountPoint| {
                     (was.service == own.service && was.target == own.target)
@@ -121,13 +134,20 @@ impl Project<'_> {
                 };
                 // A client on the node sees what both folders have.
                 let is_seen = |old: &Storage| self.checkout.node.is_some() && old.volume().or(new.volume()).is_none();
-                let renamed = left.iter().find(|(old, _)| old.mounts.iter().any(is_own) && !is_seen(old));
-                let renamed = renamed.map(|(old, place)| Beside::Renamed {
+                let earlier = left.iter().filter(|(old, _)| old.mounts.iter().any(is_own) && !is_seen(old));
+                let last = earlier.min_by_key(|(old, _)| old.is_replaced);
+                let renamed = last.map(|(old, place)| Beside::Renamed {
                     target: own.target.clone(),
                     old: old.name.clone(),
                     place: place.clone(),
                 });
-                let beside = renamed.or_else(|| self.similar_volume(&new, &all));
+                let beside = if self.is_new(member, mount, &new) {
+                    renamed.or_else(|| self.similar_volume(&new, &all))
+                } else if last.is_some_and(|(old, _)| self.is_older(&new, old, &in_use)) {
+                    renamed
+                } else {
+                    None
+                };
                 found.extend(beside.map(|beside| EmptyStart { service: own.service, name: new.name, beside }));
             }
         }
@@ -150,6 +170,14 @@ impl Project<'_> {
             StorageKind::Copy => false,
         };
         !is_filled && !exists && member.present_mount(&mount.target).is_none_or(|before| before.source != mount.source)
+    }
+
+    /// Whether the stack has used `new` before, and stopped using it earlier than `old`.
+    fn is_older(&self, new: &Storage, old: &Storage, in_use: &BTreeSet<String>) -> bool {
+        let known = self.known.entries.iter().find(|known| known.key() == new.key());
+        !in_use.contains(new.key())
+            && self.client_path(&new.name).kind != PathKind::File
+            && known.is_some_and(|known| known.is_replaced || in_use.contains(old.key()))
     }
 
     /// `None` if it has none.

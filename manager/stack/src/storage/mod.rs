@@ -102,6 +102,7 @@ fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
         let unsent = spec.inherit_storage(&present.spec, Rewrite::Deploy);
         if wanted.is_return {
             spec.inherit_storage(&present.spec, Rewrite::Rollback);
+            result.warnings.extend(empty_start::after_rollback(&present.spec, spec));
         } else if !unsent.is_empty() {
             let paths = listed(&unsent, "and");
             result.notes.push(format!("service {name} keeps what it has of {paths}: only `skep apply` sends files"));

@@ -527,3 +527,23 @@ fn storage_passes_to_another_service_only_after_its_writer_has_stopped() {
     site.start("db", "w1");
     site.apply(&["app: volumes: ['v:/v']", split[1]], "v: ").expect("services may share it");
 }
+
+#[test]
+fn a_return_to_storage_that_was_replaced_is_a_loss() {
+    let mut site = Site::new();
+    let (first, second) = (["db: volumes: ['a:/db']"], ["db: volumes: ['b:/db']"]);
+    site.apply(&first, "a: , b: ").unwrap();
+    site.put_volume("w2", "demo_a");
+    site.apply(&["db: volumes: ['a:/db', 'b:/copy']"], "a: , b: ").unwrap();
+    site.put_volume("w2", "demo_b");
+    site.apply(&second, "a: , b: ").unwrap();
+    for _ in 0..2 {
+        let loss = site.apply(&first, "a: , b: ").unwrap_err();
+        assert!(loss.starts_with("/db was b and is now a"), "{loss}");
+        site.fake.services.clear();
+    }
+    site.apply(&second, "a: , b: ").unwrap();
+    let revisions = site.fake.history().revisions;
+    site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
+    assert_eq!(site.notes, ["service demo_db: /db returns to a, without what was written to b"]);
+}

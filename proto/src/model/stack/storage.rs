@@ -32,6 +32,9 @@ pub struct Storage {
     pub origin: Origin,
     /// Where it is mounted, or was last.
     pub mounts: BTreeSet<MountPoint>,
+    /// Other storage has been mounted there since, so its data may be out of date.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_replaced: bool,
 }
 
 /// The node of a volume is in the volume's own record, which follows moves and failovers.
@@ -81,7 +84,10 @@ impl StackStorage {
         for new in services.into_iter().flat_map(Storage::of_service) {
             all.entry(new.key().to_owned()).and_modify(|known| known.add(&new)).or_insert(new);
         }
-        for old in self.entries.drain(..) {
+        let place = |at: &MountPoint| (at.service.clone(), at.target.clone());
+        let taken = BTreeSet::from_iter(all.values().flat_map(|new| &new.mounts).map(place));
+        for mut old in self.entries.drain(..) {
+            old.is_replaced |= old.mounts.iter().any(|at| taken.contains(&place(at)));
             match all.get_mut(old.key()) {
                 Some(new)
                     if new.kind == old.kind
@@ -144,7 +150,7 @@ impl Storage {
                     (in_file(volume), StorageKind::Volume(volume.to_owned()), origin)
                 }
             };
-        Some(Self { name, kind, origin, mounts: [MountPoint::of(spec, mount)].into() })
+        Some(Self { name, kind, origin, mounts: [MountPoint::of(spec, mount)].into(), is_replaced: false })
     }
 
     /// Unique in a stack. The name is not: an external volume may be called like one of the stack.
