@@ -10,7 +10,7 @@ use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::volume::{EMPTY, FOLLOW, MANY, MOVE, VolumeUser};
-use skep_proto::model::{ClusterVolume, Labels, NodeState, Service, ServiceMode, TaskSpec, TaskState, protection};
+use skep_proto::model::{ClusterVolume, Labels, NodeState, Service, TaskSpec, TaskState, protection};
 use skep_proto::template::task::{TaskContext, expand_text};
 
 use crate::store::{NodeRef, State, TaskRow};
@@ -34,8 +34,8 @@ impl TaskVolume {
         self.is_pinned || !may_start_empty(service)
     }
 
-    /// Whether a slot starts again without this copy, because its node is lost. Of an anonymous volume, only what a
-    /// service's one replica has written is worth waiting for.
+    /// Whether a slot starts again without this copy, because its node is lost. Many images declare a volume that they
+    /// never write to, which is not worth waiting for.
     pub fn is_given_up(&self, state: &State, service: &Service, record: &ClusterVolume) -> bool {
         if !self.is_anonymous || record.users.iter().any(|user| user.service != service.spec.annotations.name) {
             return false;
@@ -46,10 +46,7 @@ impl TaskVolume {
             NodeState::Ready => node.description.lacks_volume(&self.name),
             NodeState::Unknown => false,
         });
-        let is_one_of_many = matches!(service.spec.mode, ServiceMode::Replicated { replicas: 2.. });
-        is_lost
-            && !record.is_busy()
-            && (is_one_of_many || owner.is_some_and(|n| n.description.is_volume_empty(&self.name)))
+        is_lost && !record.is_busy() && owner.is_some_and(|node| node.description.is_volume_empty(&self.name))
     }
 }
 

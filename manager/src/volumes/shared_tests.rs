@@ -110,7 +110,7 @@ fn recording_the_storage_replaces_no_task_and_runs_no_job_again() {
 }
 
 #[test]
-fn of_anonymous_volumes_only_the_written_one_of_a_single_replica_is_waited_for() {
+fn an_anonymous_volume_is_waited_for_unless_it_is_empty() {
     let mut world = world();
     let (one, many) = (world.deploy("one", 1, anonymous), world.deploy("many", 3, anonymous));
     let blank = world.deploy("blank", 1, anonymous);
@@ -120,7 +120,18 @@ fn of_anonymous_volumes_only_the_written_one_of_a_single_replica_is_waited_for()
     world.pass(MINUTE);
     assert!(world.waits(one).starts_with("the volume one-1 is on node"), "{}", world.waits(one));
     let survivors = |id| world.homes(id).into_iter().filter(|node| !lost.contains(node)).count();
-    assert_eq!((survivors(blank), world.running(many).len(), survivors(many)), (1, 3, world.homes(many).len()));
+    assert_eq!(survivors(blank), 1);
+    assert!(world.waits(many).starts_with("the volume many-"), "{}", world.waits(many));
+}
+
+#[test]
+fn a_task_waits_for_a_node_that_was_lost_before_it_reported_the_new_volume() {
+    let mut world = world();
+    let id = world.add_service("db", ServiceMode::Replicated { replicas: 1 }, once(&["data"]));
+    world.settle();
+    world.set_state(&world.homes(id)[0], NodeState::Down);
+    world.pass(MINUTE);
+    assert!(world.waits(id).starts_with("the volume data is on node"), "{}", world.waits(id));
 }
 
 #[test]
