@@ -40,6 +40,8 @@ pub enum Beside {
     Missing(String),
     /// This volume, which seems to have a path below it.
     Unrecorded(String),
+    /// In volumes that end with the present tasks.
+    Unnamed,
     OtherStack,
     /// What a target has, and how to get it.
     Backups(String),
@@ -78,6 +80,10 @@ impl EmptyStart {
                     "{name} starts without the volume {volume}, which seems to be a path in it: mount that path too"
                 )
             }
+            Beside::Unnamed => format!(
+                "{name} starts without what the present tasks have there, in volumes that end with them: save that with \
+                 `skep cp` first"
+            ),
             Beside::OtherStack => format!(
                 "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
                  external volume"

@@ -63,6 +63,10 @@ impl Resolver<'_> {
             if !facts.replaced.is_empty() {
                 result = self.resolve(&request, &facts).await?;
             }
+            if !result.present_images.is_empty() {
+                facts.present = self.image_volumes(&request, result.present_images).await;
+                result = self.resolve(&request, &facts).await?;
+            }
         }
         let mut request = Arc::unwrap_or_clone(request);
         request.wanted.services.extend(result.services);
@@ -75,8 +79,8 @@ impl Resolver<'_> {
         let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
         let unread = Vec::from_iter(unread.map(|(service, _)| service.clone()));
         if self.backend.is_some() && !unread.is_empty() && !request.dry_run {
-            remarks.notes.push(format!(
-                "the image of {} cannot be read here, so a new VOLUME of it is not kept across updates: name that in the \
+            remarks.warnings.push(format!(
+                "the image of {} cannot be read here, so a new VOLUME of it starts empty with each task: name that in the \
                  file, or add --with-registry-auth",
                 skep_plan::listed(&unread, "and")
             ));

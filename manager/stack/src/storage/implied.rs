@@ -7,7 +7,8 @@ use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::path::clean_absolute;
 
-use super::{Member, Project, slug};
+use super::empty_start::{Beside, EmptyStart};
+use super::{Facts, Member, Project, Resolved, slug};
 
 impl Project<'_> {
     /// Gives each slot a named volume in place of an anonymous one, since Compose keeps those when it replaces a
@@ -34,7 +35,7 @@ impl Project<'_> {
                 member.storage.anonymous.push(mount.target.clone());
             }
             member.storage.anonymous.sort();
-            self.result.notes.extend(left_behind(member, &kept));
+            report_left_behind(member, &kept, self.facts, &mut self.result);
         }
     }
 
@@ -88,16 +89,22 @@ fn anonymous(target: String) -> Mount {
     }
 }
 
-/// A note about the volumes that the present tasks have for themselves alone.
-fn left_behind(member: &Member, kept: &BTreeSet<String>) -> Option<String> {
-    let is_unnamed = |target: &&String| member.present_mount(target).is_none_or(|mount| mount.source.is_empty());
-    let new = member.storage.anonymous.iter().filter(|target| !kept.contains(*target)).filter(is_unnamed);
-    let targets = Vec::from_iter(new.cloned());
-    (member.present.is_some() && !targets.is_empty()).then(|| {
-        format!(
-            "service {}: its next tasks start without what the present ones have at {}; from then on it is kept",
-            member.name(),
-            skep_plan::listed(&targets, "and")
-        )
-    })
+/// The volumes that the present tasks have for themselves alone are lost with them.
+fn report_left_behind(member: &Member, kept: &BTreeSet<String>, facts: &Facts, result: &mut Resolved) {
+    let Some(image) = member.present.as_ref().and_then(|present| present.spec.task.images().next()) else { return };
+    let declared = facts.present.get(member.name()).cloned().flatten().unwrap_or_default();
+    for mount in member.spec.mounts().filter(|mount| !mount.read_only && !kept.contains(&mount.target)) {
+        let (service, target) = (member.name().to_owned(), clean_absolute(&mount.target));
+        let was_unnamed = match member.present_mount(&mount.target) {
+            Some(present) => present.source.is_empty() && member.storage.anonymous.contains(&mount.target),
+            None => {
+                result.present_images.insert(service.clone(), image.to_owned());
+                declared.iter().any(|path| clean_absolute(path) == target)
+            }
+        };
+        if was_unnamed {
+            let name = format!("{service}:{target}");
+            result.empty_starts.push(EmptyStart { service, name, beside: Beside::Unnamed });
+        }
+    }
 }

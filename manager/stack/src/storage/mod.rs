@@ -56,6 +56,8 @@ pub struct Facts {
     pub surveys: BTreeMap<NodeId, Survey>,
     /// The services whose tasks the apply creates or replaces anyway, with the volumes of their images if those are known.
     pub replaced: BTreeMap<String, Option<Vec<String>>>,
+    /// The volumes of the images that services have now, where their tasks may have some without a name.
+    pub present: BTreeMap<String, Option<Vec<String>>>,
 }
 
 #[derive(Debug, Default)]
@@ -67,6 +69,8 @@ pub struct Resolved {
     pub refusals: Vec<Refusal>,
     pub empty_starts: Vec<EmptyStart>,
     pub takeover: Takeover,
+    /// The images for [`Facts::present`], by service.
+    pub present_images: BTreeMap<String, String>,
     /// What the result depends on. Without a survey it is provisional.
     pub query: SurveyQuery,
 }

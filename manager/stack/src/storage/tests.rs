@@ -46,7 +46,7 @@ impl Site {
         }
         fake.nodes = world.nodes;
         let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();
-        let facts = Facts { surveys, replaced: BTreeMap::new() };
+        let facts = Facts { surveys, ..Facts::default() };
         let (imports, notes) = (Vec::new(), Vec::new());
         Self {
             fake,
@@ -546,4 +546,18 @@ fn a_return_to_storage_that_was_replaced_is_a_loss() {
     let revisions = site.fake.history().revisions;
     site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
     assert_eq!(site.notes, ["service demo_db: /db returns to a, without what was written to b"]);
+}
+
+#[test]
+fn a_volume_of_an_image_that_could_not_be_read_is_not_dropped_without_consent() {
+    let mut site = Site::new();
+    site.apply(&["db: init: false"], "").unwrap();
+    site.facts.replaced.insert("demo_db".into(), Some(vec!["/db".into()]));
+    site.facts.present = site.facts.replaced.clone();
+    for next in ["db: init: true", "db: volumes: ['v:/db']"] {
+        let loss = site.apply(&[next], "v: ").unwrap_err();
+        assert!(loss.starts_with("demo_db:/db starts without what the present tasks have"), "{loss}");
+    }
+    site.facts.present.insert("demo_db".into(), Some(Vec::new()));
+    site.apply(&["db: init: true"], "").expect("only the new image has the volume");
 }
