@@ -33,6 +33,9 @@ impl NodeEngine {
                 name: plain.config.name.clone(),
                 service: plain.compose_service(&project).map(str::to_owned),
                 is_active: is_live(plain.state.status) || plain.config.restart == ContainerRestart::Always,
+                is_running: is_live(plain.state.status),
+                image: plain.config.spec.image.clone(),
+                restart: plain.config.restart,
                 written: plain.written().map(|(target, source)| (target.clone(), source)).collect(),
             };
             let writes = found.written.values().any(|source| written.iter().any(|asked| asked.overlaps(source)));

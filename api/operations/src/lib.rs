@@ -61,6 +61,11 @@ impl Backend {
     pub fn node(&self) -> Option<NodeId> {
         self.swarm.status().node
     }
+
+    pub async fn leads(&self) -> bool {
+        let Ok(control) = self.control() else { return false };
+        control.managers().await.iter().any(|(id, manager)| manager.leader && Some(*id) == self.node())
+    }
 }
 
 /// Why a use case failed that asks both the cluster and the engine.

@@ -45,7 +45,7 @@ pub struct Remarks {
     pub misdirected: Vec<Refusal>,
     pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
-    pub takeover: crate::writers::Takeover,
+    pub takeover: crate::takeover::Takeover,
     pub change: StackChange,
     /// For the revision.
     pub author: Option<String>,
@@ -161,7 +161,7 @@ pub fn decide(
         accepted.release = begin::running(state, &wanted.name, accepted.revision);
     }
     let is_new = !targets.all.is_empty() || (accepted.release.is_none() && !accepted.awaited.is_empty());
-    let release = is_new.then(|| NewRelease::of(request, &plan, &accepted, state, now));
+    let release = is_new.then(|| NewRelease::of(request, &plan, &accepted, remarks.takeover, state, now));
     answer.accepted = Some(accepted);
     Ok(Decision { answer, targets: targets.all, release })
 }

@@ -38,6 +38,8 @@ pub struct Fake {
     /// By image. Services of other images have no task to wait for.
     pub rollouts: BTreeMap<&'static str, Rollout>,
     pub volumes: Vec<Arc<ClusterVolume>>,
+    /// For the next apply.
+    pub takeover: crate::takeover::Takeover,
 }
 
 impl Fake {
@@ -68,7 +70,8 @@ impl Fake {
     }
 
     fn store_request(&mut self, request: Request, stage: Stage) -> Answer {
-        let Decision { answer, targets, release } = decide(&request, Default::default(), self, self.now).unwrap();
+        let remarks = crate::decide::Remarks { takeover: std::mem::take(&mut self.takeover), ..Default::default() };
+        let Decision { answer, targets, release } = decide(&request, remarks, self, self.now).unwrap();
         if let Some(release) = release {
             let number = crate::record::next_number(self, STACK);
             for draft in release.drafts(STACK, number) {

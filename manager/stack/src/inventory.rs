@@ -94,7 +94,7 @@ pub async fn remove(backend: &Backend, stack: &str, name: &str) -> Result<(), St
     if storage.origin != Origin::External {
         for (node, volumes) in copies(&*state, &storage) {
             let Some(node) = state.node(node) else { continue };
-            let order = StorageOrder { remove: volumes.into_iter().collect(), stop: Vec::new() };
+            let order = StorageOrder { remove: volumes.into_iter().collect(), ..StorageOrder::default() };
             let removed = backend.remote.order_storage(node.id, &order).await;
             removed.map_err(|error| refused(name, &format!("node {}: {error}", node.description.hostname)))?;
         }

@@ -32,6 +32,7 @@ pub mod sealed;
 pub mod settings;
 mod stacks;
 mod storage;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod unattended;
@@ -51,6 +52,7 @@ pub use skep_manifest::kube::known::StackContext;
 pub use skep_manifest::reader::is_stack_name;
 pub use stacks::Stacks;
 pub use storage::backups::empty_starts;
+pub use takeover::hand_back;
 pub use unattended::Unattended;
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.

@@ -102,7 +102,14 @@ impl StackPlanner for Applies {
 fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action> {
     if apply.record.undoes.is_some() {
         let steps = release::undo::steps(state, &apply);
-        return if steps.is_empty() { end(apply, None) } else { steps };
+        if !steps.is_empty() {
+            return steps;
+        }
+        return match release::undo::awaits_containers(state, &apply, now) {
+            Ok(true) => Vec::new(),
+            Ok(false) => end(apply, None),
+            Err(why) => end(apply, Some(&why)),
+        };
     }
     let documents = apply.targets(state);
     if documents.is_empty() {

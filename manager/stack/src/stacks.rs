@@ -121,7 +121,7 @@ impl Stacks {
         remarks.losses.append(&mut attached.losses);
         resolver.find_backups(&request, &mut remarks, &*self.control).await;
         let warnings = std::mem::take(&mut remarks.warnings);
-        let takeover = std::mem::take(&mut remarks.takeover).run(self.backend.clone());
+        let takeover = remarks.takeover.clone().run(self.backend.clone());
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
         if is_compose

@@ -1,21 +1,18 @@
 //! Keeps a service from starting on storage beside the one that it replaces.
 //!
 //! The plan removes that one first. The scheduler then waits for its tasks to end, and the node checks once more, also
-//! for the containers of a [`Takeover`].
+//! for the containers that the stack takes over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
-use skep_operations::Backend;
 use skep_plan::{Plan, Prune, Refusal, Step};
 use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
 use skep_proto::model::stack::storage::MountPoint;
-use skep_proto::model::survey::{FoundContainer, StorageOrder};
-use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
+use skep_proto::model::{Service, ServiceMode, TaskState};
 
 use crate::Request;
 use crate::observe::is_of;
@@ -119,29 +116,4 @@ fn new_writers(plan: &Plan, state: &dyn ClusterState) -> Vec<(MountPoint, MountS
         }
     }
     all
-}
-
-/// The containers of `docker compose up` that an apply stops. They are not removed, so that there is a way back.
-#[derive(Debug, Default)]
-pub struct Takeover(pub BTreeMap<NodeId, Vec<FoundContainer>>);
-
-impl Takeover {
-    /// For a token that has no rights over plain containers.
-    pub fn refusals(&self, stack: &str) -> impl Iterator<Item = Refusal> {
-        self.0.values().flatten().map(move |FoundContainer { name, service, .. }| Refusal {
-            about: format!("{stack}_{}", service.as_deref().unwrap_or_default()),
-            message: format!("only an admin's apply takes over the container {name}: run `docker compose down` first"),
-        })
-    }
-
-    /// Returns warnings.
-    pub async fn run(self, backend: Option<Backend>) -> Vec<String> {
-        let Some(backend) = &backend else { return Vec::new() };
-        let stop = |(node, containers): (NodeId, Vec<FoundContainer>)| async move {
-            let (stop, names): (_, Vec<_>) = containers.into_iter().map(|found| (found.id, found.name)).unzip();
-            let error = backend.remote.order_storage(node, &StorageOrder { stop, remove: Vec::new() }).await.err()?;
-            Some(format!("cannot stop {} ({error}); tasks wait for their storage: apply again", names.join(", ")))
-        };
-        join_all(self.0.into_iter().map(stop)).await.into_iter().flatten().collect()
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::engine::Container;
+use super::engine::{Container, ContainerRestart};
 use super::mount_source::MountSource;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -65,6 +65,9 @@ pub struct FoundContainer {
     pub service: Option<String>,
     /// It runs, or its restart policy may start it.
     pub is_active: bool,
+    pub is_running: bool,
+    pub image: String,
+    pub restart: ContainerRestart,
     /// What it writes to, by target.
     pub written: BTreeMap<String, MountSource>,
 }
@@ -75,6 +78,8 @@ pub struct FoundContainer {
 pub struct StorageOrder {
     /// Ids of plain containers that stop, and lose their restart policy.
     pub stop: Vec<String>,
+    /// Those that start again, with their restart policy.
+    pub start: BTreeMap<String, ContainerRestart>,
     /// Volumes that are deleted.
     pub remove: Vec<String>,
 }

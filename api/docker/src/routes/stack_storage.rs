@@ -50,7 +50,7 @@ async fn remove(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// `POST /skep/stack-storage/node`: between nodes: stops the containers that a stack takes over, or deletes its volumes.
+/// `POST /skep/stack-storage/node`: between nodes: stops or starts what a stack takes over, or deletes its volumes.
 async fn on_node(State(local): State<Local>, AnyJson(order): AnyJson<StorageOrder>) -> Result<Json<()>, ApiError> {
     let engine = &local.engine;
     let stop = |id: String| async move {
@@ -63,6 +63,10 @@ async fn on_node(State(local): State<Local>, AnyJson(order): AnyJson<StorageOrde
         if !matches!(stopped, Err(EngineError::NoSuchContainer(_))) {
             stopped?;
         }
+    }
+    for (id, restart) in order.start {
+        engine.update(&id, ContainerUpdate { restart: Some(restart), ..ContainerUpdate::default() }).await?;
+        engine.start(&id).await?;
     }
     for volume in &order.remove {
         engine.remove_volume(volume, true).await?;

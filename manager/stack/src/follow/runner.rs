@@ -93,7 +93,7 @@ impl Looker {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                _ = ticks.tick() => leads = self.leads().await,
+                _ = ticks.tick() => leads = self.backend.leads().await,
                 Some(_) = documents.next() => {}
             }
             let Ok(control) = self.backend.control() else { return };
@@ -121,11 +121,6 @@ impl Looker {
                 jobs.insert(stack, job);
             }
         }
-    }
-
-    async fn leads(&self) -> bool {
-        let Ok(control) = self.backend.control() else { return false };
-        control.managers().await.iter().any(|(id, manager)| manager.leader && Some(*id) == self.backend.node())
     }
 
     async fn keep_current(self, stack: String, document: watch::Receiver<Follow>) {
@@ -234,7 +229,7 @@ impl Looker {
 
     async fn update(&self, stack: &str, next: impl Fn(Follow) -> Follow + Send + Sync) -> Result<Follow, ControlError> {
         // A failure may be that of a manager which has lost its majority, and no fault of the commit.
-        if !self.leads().await {
+        if !self.backend.leads().await {
             return Err(ControlError::NoLeader);
         }
         let next = |stored: Option<Follow>| stored.map(&next).ok_or_else(|| super::not_followed(stack));

@@ -15,6 +15,7 @@ use super::StoredRelease;
 use super::judge::{Member, STARTED};
 use super::undo::{Earlier, Replaced};
 use crate::record::Spec;
+use crate::takeover::Takeover;
 use crate::{Accepted, Answer, Request, observe};
 
 /// Bytes of a plan, and warnings, that are stored.
@@ -34,7 +35,14 @@ pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u
 }
 
 impl NewRelease {
-    pub fn of(request: &Request, plan: &Plan, accepted: &Accepted, state: &dyn ClusterState, now: Timestamp) -> Self {
+    pub fn of(
+        request: &Request,
+        plan: &Plan,
+        accepted: &Accepted,
+        takeover: Takeover,
+        state: &dyn ClusterState,
+        now: Timestamp,
+    ) -> Self {
         let unwritten = |name: &str| match Member::of(state, name, now) {
             Some(member) if member.is_rolled_back() => Part::RolledBackBefore,
             Some(_) | None => Part::Awaited,
@@ -47,7 +55,8 @@ impl NewRelease {
             can_undo: request.wanted.checkout.is_some() && state.managers_support(Feature::Stacks),
             ..Release::default()
         };
-        let (mut replaced, mut removed) = (BTreeMap::new(), Vec::new());
+        let (mut replaced, mut removed) =
+            (BTreeMap::from_iter(takeover.replaced().map(|one| (one.key(), one))), Vec::new());
         for step in &plan.steps {
             replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
             match step {

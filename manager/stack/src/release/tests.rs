@@ -1,7 +1,9 @@
 use std::time::Duration;
 
 use skep_backend::state::Rollout;
+use skep_proto::model::NodeId;
 use skep_proto::model::stack::release::Cause;
+use skep_proto::model::survey::FoundContainer;
 
 use super::*;
 use crate::fake::{Fake, STACK};
@@ -188,4 +190,41 @@ fn a_service_does_not_return_to_a_port_that_a_remaining_one_has_taken() {
     fake.apply(&file(", ports: ['80:80']}, new: {image: crashes"));
     pass(&mut fake, 10);
     assert_eq!((&*running(&fake), failure(&fake).undo.restored.len()), ("db=db:2", 0));
+}
+
+/// A failed release that has stopped a container of Compose with the image `db:1`.
+fn failed_takeover(services: &str) -> Fake {
+    let mut fake = Fake::default();
+    fake.rollouts = cluster("web=x:1").rollouts;
+    let (name, service, image) = ("demo-db-1".into(), Some("db".into()), "db:1".into());
+    let container = FoundContainer { name, service, image, is_running: true, ..FoundContainer::default() };
+    fake.takeover.0.insert(NodeId(1), vec![container]);
+    apply(&mut fake, services);
+    assert!(crate::takeover::due(&fake).is_empty());
+    pass(&mut fake, 100);
+    fake
+}
+
+#[test]
+fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
+    let mut fake = failed_takeover("db=db:1 web=crashes");
+    assert_eq!((&*running(&fake), states(&fake)), ("", vec!["failed, being undone"]));
+    let mut silent = fake.clone();
+    pass(&mut silent, 200);
+    assert_eq!(failure(&silent).undo.error.unwrap(), "demo-db-1 did not start: run `docker compose up`");
+    assert!(crate::takeover::due(&silent).is_empty());
+
+    let (document, _) = crate::takeover::due(&fake).remove(0);
+    fake.documents.remove(&document.path);
+    pass(&mut fake, 1);
+    assert_eq!(states(&fake), ["failed, undone"]);
+}
+
+#[test]
+fn compose_does_not_get_data_back_that_a_newer_version_has_opened() {
+    let fake = failed_takeover("db=db:2 web=crashes");
+    assert_eq!(
+        (&*running(&fake), &*String::from_iter(failure(&fake).undo.stopped)),
+        ("db=db:2 web=crashes", "demo-db-1")
+    );
 }

@@ -4,6 +4,7 @@
 //! plan is made of a stack that is half undone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skep_backend::stacks::{Action, Step};
@@ -13,13 +14,17 @@ use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
-use skep_proto::model::{Document, NetworkSpec, Service, ServiceSpec, Timestamp};
+use skep_proto::model::survey::FoundContainer;
+use skep_proto::model::{Document, NetworkSpec, NodeId, Service, ServiceSpec, Timestamp};
 
 use super::StoredRelease;
 use super::judge::{Member, is_stalled};
 use super::status::ServiceStatus;
 use crate::record::{self, Apply, Record, Spec, Stage};
 use crate::{observe, planner};
+
+/// For the tasks of a failed release to end, and the containers of Compose to start.
+const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An object as it was before a release changed or removed it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -32,7 +37,17 @@ pub struct Replaced {
 #[serde(rename_all = "snake_case")]
 pub enum Earlier {
     Network(#[serde(with = "skep_docker_json::as_json")] NetworkSpec),
-    Service { spec: Box<Spec>, has_completed: bool, was_running: bool },
+    Service {
+        spec: Box<Spec>,
+        has_completed: bool,
+        was_running: bool,
+    },
+    /// One of Compose, which the apply has stopped.
+    Container {
+        #[serde(with = "skep_proto::model::id::text")]
+        node: NodeId,
+        found: Box<FoundContainer>,
+    },
 }
 
 impl Stored for Replaced {
@@ -47,13 +62,20 @@ impl Replaced {
 
     /// A network may have the name of a service.
     pub(super) fn key(&self) -> (bool, String) {
-        (self.service().is_some(), self.name.clone())
+        (self.service().is_some(), self.container().map_or(&self.name, |found| &found.id).clone())
     }
 
     pub(super) fn service(&self) -> Option<&ServiceSpec> {
         match &self.earlier {
             Earlier::Service { spec, .. } => Some(&spec.0),
-            Earlier::Network(_) => None,
+            Earlier::Network(_) | Earlier::Container { .. } => None,
+        }
+    }
+
+    pub(super) fn container(&self) -> Option<&FoundContainer> {
+        match &self.earlier {
+            Earlier::Container { found, .. } => Some(found),
+            Earlier::Network(_) | Earlier::Service { .. } => None,
         }
     }
 }
@@ -70,6 +92,10 @@ pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure:
     };
     if one.release.can_undo && is_own && culprit.as_ref().is_some_and(wants_undo) {
         failure.undo = super::undo_choice::choose(state, one, &failure.service, now);
+    }
+    if failure.undo.restarted.is_empty() {
+        failure.undo.stopped =
+            Replaced::all(state, one).iter().filter_map(|(_, one)| Some(one.container()?.name.clone())).collect();
     }
     if failure.undo.is_empty() && failure.cause != Cause::RolledBack {
         State::Failed(failure)
@@ -124,9 +150,7 @@ pub(super) fn advance(
 
 /// The next writes of an apply that undoes a release; none when it is done.
 pub fn steps(state: &dyn ClusterState, apply: &Apply) -> Vec<Action> {
-    let mut all = StoredRelease::all(state, apply.document.namespace()).into_iter();
-    let Some(one) = all.find(|one| Some(one.release.number) == apply.record.undoes) else { return Vec::new() };
-    let State::Undoing(mut failure) = one.release.state.clone() else { return Vec::new() };
+    let Some((one, mut failure)) = undone_by(state, apply) else { return Vec::new() };
     if failure.undo.apply.replace(apply.number).is_none() {
         return vec![one.with_state(State::Undoing(failure)).into()];
     }
@@ -142,18 +166,57 @@ pub fn steps(state: &dyn ClusterState, apply: &Apply) -> Vec<Action> {
     let action = |(document, Replaced { name, earlier }): (Arc<Document>, Replaced)| {
         let step = match earlier {
             Earlier::Network(_) if networks.iter().any(|network| network.spec.annotations.name == name) => None,
+            Earlier::Container { .. } => return None,
             Earlier::Network(spec) => Some(Step::CreateNetwork(spec)),
             Earlier::Service { .. } if !failure.undo.restored.contains(&name) => None,
             Earlier::Service { spec, has_completed, .. } => {
                 restore(state, &one, planner::with_ids(spec.0, &files), has_completed)
             }
         };
-        match step {
+        Some(match step {
             Some(step) => Action { step, concerns: vec![document.id], consumes: vec![document.id] },
             None => Step::RemoveDocument(document.id, document.meta.version).into(),
-        }
+        })
     };
-    Replaced::all(state, &one).into_iter().map(action).collect()
+    Replaced::all(state, &one).into_iter().filter_map(action).collect()
+}
+
+/// Whether an apply without further [`steps`] waits for [`crate::hand_back`].
+///
+/// # Errors
+/// When it has waited too long.
+pub fn awaits_containers(state: &dyn ClusterState, apply: &Apply, now: Timestamp) -> Result<bool, String> {
+    let names = Vec::from_iter(containers(state, apply).into_iter().map(|(_, one)| one.name));
+    if names.is_empty() || now < apply.document.meta.created_at.after(HAND_BACK_TIMEOUT) {
+        return Ok(!names.is_empty());
+    }
+    Err(format!("{} did not start: run `docker compose up`", skep_plan::listed(&names, "and")))
+}
+
+/// The containers of Compose that can start again, because the tasks that replaced them have ended.
+pub fn due_containers(state: &dyn ClusterState, stack: &str) -> Vec<(Arc<Document>, Replaced)> {
+    let Some(apply) = Apply::all(state, stack).into_iter().find(Apply::is_open) else { return Vec::new() };
+    let Some((_, failure)) = undone_by(state, &apply) else { return Vec::new() };
+    let mut services = state.services().into_iter().chain(state.services_being_removed());
+    if services.any(|service| failure.undo.removed.contains(&service.spec.annotations.name)) {
+        return Vec::new();
+    }
+    containers(state, &apply)
+}
+
+fn containers(state: &dyn ClusterState, apply: &Apply) -> Vec<(Arc<Document>, Replaced)> {
+    let Some((one, failure)) = undone_by(state, apply) else { return Vec::new() };
+    let mut all = Replaced::all(state, &one);
+    all.retain(|(_, one)| one.container().is_some_and(|found| failure.undo.restarted.contains(&found.name)));
+    all
+}
+
+fn undone_by(state: &dyn ClusterState, apply: &Apply) -> Option<(StoredRelease, Failure)> {
+    let number = apply.record.undoes?;
+    let one =
+        StoredRelease::all(state, apply.document.namespace()).into_iter().find(|one| one.release.number == number)?;
+    let State::Undoing(failure) = one.release.state.clone() else { return None };
+    Some((one, failure))
 }
 
 /// `None` if the service has returned by itself, or if a user has changed or removed it.

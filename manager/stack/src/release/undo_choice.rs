@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_backend::state::ClusterState;
 use skep_proto::model::service::FailureAction;
 use skep_proto::model::stack::release::{Part, Undo};
+use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{Annotations, ServiceSpec, Timestamp, dependency, route};
+use skep_proto::reference::Reference;
 
 use super::StoredRelease;
 use super::judge::Member;
@@ -18,6 +20,7 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
     let was_running =
         replaced.iter().filter(|(_, one)| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
     let was_running = BTreeSet::from_iter(was_running.map(|(_, one)| &one.name));
+    let containers = Vec::from_iter(replaced.iter().filter_map(|(_, one)| one.container()));
     let mut gone = earlier.clone();
     gone.retain(|name, _| !one.release.services.contains_key(*name) && state.service_named(name).is_none());
     for (name, part) in &one.release.services {
@@ -38,7 +41,8 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
             let is_renamed = gone
                 .values()
                 .any(|old| share_storage(old, spec) && old.task.images().next() == spec.task.images().next());
-            if has_new_data && !is_renamed {
+            let is_taken_over = containers.iter().any(|old| is_same_program(old, one.stack(), spec));
+            if has_new_data && !is_renamed && !is_taken_over {
                 undo.kept.insert(name.clone());
             } else if !(spec.update.is_none() && member.rollout.is_busy) {
                 // The exception is a one-off that runs, and may be a migration.
@@ -50,6 +54,11 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
         }
     }
     undo.restored.extend(gone.into_keys().cloned());
+    // Compose's containers cannot reach the stack's services, so all of them return or none.
+    if !containers.is_empty() && undo.restored.is_empty() && undo.removed.iter().eq(one.release.services.keys()) {
+        undo.restarted = containers.iter().map(|found| found.name.clone()).collect();
+        return undo;
+    }
     // A first release stays, so that the user can look at it.
     let is_older = |of: &Annotations| {
         observe::is_of(of, one.stack()) && one.release.services.get(&of.name) != Some(&Part::Created)
@@ -93,6 +102,16 @@ fn keep_together(undo: &mut Undo, state: &dyn ClusterState, earlier: &BTreeMap<&
         undo.restored.retain(|name| !blocked.contains(name));
         undo.kept.extend(blocked.into_iter().filter(|name| state.service_named(name).is_some()));
     }
+}
+
+/// Whether the service has the name and the image that the container of Compose had.
+fn is_same_program(container: &FoundContainer, stack: &str, spec: &ServiceSpec) -> bool {
+    let version = |image: &str| {
+        let image: Reference = image.parse().ok()?;
+        Some((image.name(), image.tag().unwrap_or("latest").to_owned()))
+    };
+    container.service.as_ref().is_some_and(|service| spec.annotations.name == format!("{stack}_{service}"))
+        && spec.task.images().next().and_then(version) == version(&container.image)
 }
 
 fn dependencies(spec: &ServiceSpec) -> Vec<String> {

@@ -46,7 +46,7 @@ use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
 
 use self::empty_start::EmptyStart;
 use crate::observe::is_of;
-use crate::writers::Takeover;
+use crate::takeover::Takeover;
 pub use gather::Resolver;
 
 /// What the cluster's state does not say.

@@ -106,6 +106,12 @@ pub struct Undo {
     pub removed: BTreeSet<String>,
     /// They run on their own storage, which the earlier version may no longer read.
     pub kept: BTreeSet<String>,
+    /// The containers of Compose that the release had stopped, if they return.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub restarted: BTreeSet<String>,
+    /// The same, if they do not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stopped: BTreeSet<String>,
     /// The apply that writes it, once that has begun.
     pub apply: Option<u64>,
     /// Why the earlier specs do not serve. For display.
@@ -179,6 +185,8 @@ impl Undo {
             ("back at the earlier version", &self.restored),
             ("removed again", &self.removed),
             ("left at the new version, which may have changed its data", &self.kept),
+            ("handed back to Compose", &self.restarted),
+            ("Compose's containers stay stopped; to return to them, remove the stack and start them", &self.stopped),
         ];
         let line = |(what, names): (&str, &BTreeSet<String>)| {
             format!("{what}: {}", Vec::from_iter(names.iter().map(String::as_str)).join(", "))
