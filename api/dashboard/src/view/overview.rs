@@ -82,8 +82,11 @@ fn managers(overview: &Overview) -> String {
 /// The page about the object of a finding.
 fn link(finding: &Finding) -> String {
     match &finding.subject {
-        Subject::Cluster if matches!(finding.object, Object::Volume(_) | Object::HostPath(_)) => "/storage".into(),
-        Subject::Cluster => "/nodes".into(),
+        Subject::Cluster => match &finding.object {
+            Object::Volume(_) | Object::HostPath(_) => "/storage".into(),
+            Object::Stack(name) => format!("/stacks/{name}"),
+            _ => "/nodes".into(),
+        },
         Subject::Node(name) => format!("/nodes#{name}"),
         Subject::Service(name) => format!("/services/{name}"),
     }
