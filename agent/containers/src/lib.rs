@@ -28,6 +28,7 @@ mod snapshots;
 mod storage;
 mod streams;
 mod survey;
+mod taken_over;
 mod top;
 mod volumes;
 

@@ -131,6 +131,7 @@ impl NodeEngine {
             );
             return Err(EngineError::Conflict(text));
         }
+        self.check_not_taken_over(&container)?;
         let connected = match container.config.isolation.pid_of {
             Some(of) if self.inspect(of).is_ok_and(|other| other.state.pid == 0) => Err(no_pid_namespace(of)),
             Some(_) | None => self.connect_container(&container).await,
