@@ -189,3 +189,12 @@ fn a_file_with_variables_must_be_utf8() {
     let error = fake::read(&main, &fake::options(), &disk).unwrap_err().to_string();
     assert!(error.contains(".env: variables cannot be read: line 2 is not text in UTF-8"), "{error}");
 }
+
+#[test]
+fn neither_a_trailing_slash_nor_the_case_of_a_protocol_makes_another_entry() {
+    let base = "services: {web: {image: a, volumes: ['/a:/data/'], ports: ['53:53/udp']}}";
+    let over = "services: {web: {volumes: ['/b:/data'], ports: [{target: 53, published: 53, protocol: UDP}]}}";
+    let stack = read(&[("a.yml", base), ("b.yml", over)], &[], &fake::options()).unwrap();
+    let spec = &stack.parts.services[0].spec;
+    assert_eq!((Vec::from_iter(spec.mounts().map(|mount| &*mount.source)), spec.ports().count()), (vec!["/b"], 1));
+}

@@ -4,6 +4,8 @@
 
 use std::rc::Rc;
 
+use skep_proto::path::clean_absolute;
+
 use crate::problem::Problems;
 use crate::yaml::{Entry, Node, Tag, Value};
 
@@ -213,11 +215,11 @@ fn port_key(node: &Node) -> Option<String> {
 /// The path in the container.
 fn volume_key(node: &Node) -> Option<String> {
     if let Value::Mapping(_) = node.value {
-        return Some(field(node, "target"));
+        return Some(clean_absolute(&field(node, "target")));
     }
     let mut parts = node.as_text()?.split(':');
     let first = parts.next()?;
-    Some(parts.next().unwrap_or(first).to_owned())
+    Some(clean_absolute(parts.next().unwrap_or(first)))
 }
 
 /// The path in the container, or the name when there is no path.

@@ -102,7 +102,7 @@ fn long(node: &Node, problems: &mut Problems) -> Vec<PortConfig> {
 }
 
 fn protocol(text: &str) -> Option<Protocol> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "tcp" => Some(Protocol::Tcp),
         "udp" => Some(Protocol::Udp),
         _ => None,
