@@ -13,6 +13,8 @@ use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
 use skep_stack::sealed::{Vault, is_encrypted};
 
+mod compose_variables;
+
 /// Flags that choose the files of a stack
 #[derive(Debug, Clone, Default, Args)]
 pub struct InputFlags {
@@ -20,7 +22,7 @@ pub struct InputFlags {
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// A file, a directory, a pattern like 'dir/*.yml', or - for standard input; may be repeated, later files override
-    /// earlier ones [default: the Compose file in the current directory]
+    /// earlier ones [default: COMPOSE_FILE, else the Compose file in the current directory]
     #[arg(short, long)]
     file: Vec<PathBuf>,
     /// Name of the stack [default: COMPOSE_PROJECT_NAME, else name: in the file, else the name of its directory]
@@ -136,18 +138,22 @@ impl InputFlags {
         Self { file, stack: Some(stack), vault: Some(vault), ..Self::default() }
     }
 
-    /// The named files, or else the Compose file in the current directory.
+    /// The named files, or else those of the project in the current directory.
     fn all(&self) -> anyhow::Result<Vec<PathBuf>> {
         let given: Vec<PathBuf> = self.files.iter().chain(&self.file).cloned().collect();
-        if given.is_empty() {
-            let here = compose_files(Path::new("."));
-            ensure!(
-                !here.is_empty(),
-                "there is no compose.yaml in this directory: name a file, as in `skep apply -f FILE`"
-            );
-            return Ok(here);
+        if given.is_empty() { self.files_of_project(Path::new("."), &self.environment()) } else { Ok(given) }
+    }
+
+    fn environment(&self) -> BTreeMap<String, String> {
+        match &self.vault {
+            Some(vault) => vault.variables.clone(),
+            None if self.isolated => BTreeMap::new(),
+            None => environment(),
         }
-        Ok(given)
+    }
+
+    fn disk(&self, project: &Path) -> RealDisk {
+        RealDisk { vault: self.vault.clone().map(|vault| (vault, project.to_owned())) }
     }
 
     /// # Errors
@@ -180,21 +186,17 @@ impl InputFlags {
             );
         }
         let first = inputs.first().context("there is no file to apply")?;
+        let environment = self.environment();
         let options = Options {
             stack: self.stack.clone(),
             directory: first.directory.clone(),
             folders: directories,
-            env_files: (!self.env_file.is_empty() || self.isolated)
-                .then(|| self.env_file.iter().map(|f| here.join(f)).collect()),
-            environment: match &self.vault {
-                Some(vault) => vault.variables.clone(),
-                None if self.isolated => BTreeMap::new(),
-                None => environment(),
-            },
+            env_files: self.variable_files(&here, &first.directory, &environment),
+            environment,
             profiles: self.profile.clone(),
             is_swarm: self.is_swarm,
         };
-        let disk = RealDisk { vault: self.vault.clone().map(|vault| (vault, options.directory.clone())) };
+        let disk = self.disk(&options.directory);
         Ok(InputFiles { inputs, options, isolated: self.isolated, disk })
     }
 

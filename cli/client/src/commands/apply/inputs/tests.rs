@@ -200,3 +200,28 @@ fn errors_name_the_file_that_cannot_be_read() {
     assert!(below.contains("Not a directory"), "{below}");
     assert!(outcome(&dir).contains("has no manifest"), "{}", outcome(&dir));
 }
+
+#[test]
+fn the_variables_of_compose_choose_the_files() {
+    let (_outer, dir) = directory(&[
+        ("compose.yml", b""),
+        ("compose.override.yml", b""),
+        ("prod.yml", b""),
+        (".env", b"COMPOSE_FILE=compose.yml:prod.yml"),
+        ("other.env", b"COMPOSE_PATH_SEPARATOR=,\nCOMPOSE_FILE=prod.yml,compose.yml"),
+    ]);
+    let chosen =
+        |name: &str, value: &str| InputFlags::default().files_of_project(&dir, &[(name.into(), value.into())].into());
+    for (name, value, expected) in [
+        ("HOME", "/", "compose.yml prod.yml"),
+        ("COMPOSE_FILE", "prod.yml", "prod.yml"),
+        ("COMPOSE_ENV_FILES", "other.env", "prod.yml compose.yml"),
+        ("COMPOSE_DISABLE_ENV_FILE", "1", "compose.yml compose.override.yml"),
+    ] {
+        assert_eq!(chosen(name, value).unwrap(), Vec::from_iter(expected.split(' ').map(|file| dir.join(file))));
+    }
+    assert_eq!(
+        chosen("COMPOSE_FILE", "gone.yml").unwrap_err().to_string(),
+        "COMPOSE_FILE names \"gone.yml\", which is not a file"
+    );
+}

@@ -1,0 +1,65 @@
+//! The variables with which Compose chooses files (Compose manual, "Pre-defined environment variables").
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use skep_manifest::Problems;
+use skep_manifest::compose::variables::EnvFile;
+
+use super::{InputFlags, compose_files};
+
+type Variables = BTreeMap<String, String>;
+
+impl InputFlags {
+    /// Those of `COMPOSE_FILE`, or else the directory's Compose file with its override.
+    pub(super) fn files_of_project(&self, here: &Path, environment: &Variables) -> anyhow::Result<Vec<PathBuf>> {
+        let (mut variables, project) = (Variables::new(), here.canonicalize()?);
+        let files = self.variable_files(&project, &project, environment);
+        for path in &files.unwrap_or_else(|| vec![project.join(".env")]) {
+            // The project reads these files again, and reports their problems then.
+            let file = EnvFile { path, is_raw: false, named_at: Default::default() };
+            let _ = file.read(&self.disk(&project), environment, &mut variables, &mut Problems::new());
+        }
+        variables.extend(environment.clone());
+        let Some(listed) = value(&variables, "COMPOSE_FILE") else {
+            let found = compose_files(here);
+            ensure!(
+                !found.is_empty(),
+                "there is no compose.yaml in this directory: name a file, as in `skep apply -f FILE`"
+            );
+            return Ok(found);
+        };
+        let names = listed.split(value(&variables, "COMPOSE_PATH_SEPARATOR").unwrap_or(":"));
+        let find = |name: &str| {
+            ensure!(here.join(name).is_file(), "COMPOSE_FILE names {name:?}, which is not a file");
+            Ok(here.join(name))
+        };
+        names.map(find).collect()
+    }
+
+    /// `None` for the `.env` of `project` alone, which may be missing. Later files win.
+    pub(super) fn variable_files(&self, here: &Path, project: &Path, environment: &Variables) -> Option<Vec<PathBuf>> {
+        if !self.env_file.is_empty() || self.isolated {
+            return Some(self.env_file.iter().map(|file| here.join(file)).collect());
+        }
+        if self.is_swarm {
+            return None;
+        }
+        if let Some(listed) = value(environment, "COMPOSE_ENV_FILES") {
+            return Some(listed.split(',').map(|file| here.join(file)).collect());
+        }
+        let disabled = value(environment, "COMPOSE_DISABLE_ENV_FILE").map(str::to_ascii_lowercase);
+        if matches!(disabled.as_deref(), Some("1" | "t" | "true")) {
+            return Some(Vec::new());
+        }
+        // `COMPOSE_FILE` has led to another directory.
+        let is_elsewhere = self.files.is_empty() && self.file.is_empty() && project != here;
+        is_elsewhere
+            .then(|| [project, here].iter().map(|folder| folder.join(".env")).filter(|file| file.is_file()).collect())
+    }
+}
+
+fn value<'a>(variables: &'a Variables, name: &str) -> Option<&'a str> {
+    variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
+}
