@@ -42,6 +42,36 @@ pub struct Stack {
 }
 
 impl Stack {
+    /// Keeps the services with these keys and those that they need. An apply leaves the others as they are.
+    ///
+    /// # Errors
+    /// When no Compose file has such a service.
+    pub fn select(&mut self, keys: &[String]) -> Result<(), String> {
+        let (Some(checkout), []) = (&mut self.checkout, &self.objects[..]) else {
+            return Err("only the services of a stack of Compose files can be applied alone".into());
+        };
+        let mut others = BTreeMap::from_iter(self.parts.services.iter().map(|one| (&*one.spec.annotations.name, one)));
+        let mut needed = Vec::new();
+        for key in keys {
+            let found = others.iter().find(|(_, service)| service.key == *key);
+            needed
+                .push(*found.ok_or_else(|| format!("the files have no service {key:?}, or it needs its --profile"))?.0);
+        }
+        while let Some(name) = needed.pop() {
+            let Some(service) = others.remove(name) else { continue };
+            needed.extend(service.depends_on.iter().map(|on| &*on.service).chain(service.spec.task.shared_network()));
+            needed.extend(
+                checkout.services.get(name).into_iter().flat_map(|own| &own.volumes_from).map(|(from, _)| &**from),
+            );
+        }
+        let directives = &mut self.parts.directives;
+        directives.inactive.extend(others.into_keys().map(str::to_owned));
+        directives.pulls.retain(|name, _| !directives.inactive.contains(name));
+        checkout.services.retain(|name, _| !directives.inactive.contains(name));
+        self.parts.services.retain(|service| !directives.inactive.contains(&service.spec.annotations.name));
+        Ok(())
+    }
+
     /// The cluster's refusals as text, each with its location in the files.
     pub fn locate(&self, refusals: &[Refusal]) -> String {
         let mut problems = self.sources.clone();

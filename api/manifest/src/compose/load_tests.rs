@@ -198,3 +198,16 @@ fn neither_a_trailing_slash_nor_the_case_of_a_protocol_makes_another_entry() {
     let spec = &stack.parts.services[0].spec;
     assert_eq!((Vec::from_iter(spec.mounts().map(|mount| &*mount.source)), spec.ports().count()), (vec!["/b"], 1));
 }
+
+#[test]
+fn a_selected_service_brings_what_it_needs() {
+    let file = "services: {web: {image: a, depends_on: [api]}, api: {image: a, volumes_from: [db]}, db: {image: a}, \
+                cron: {image: a, depends_on: [web]}}";
+    let mut stack = read(&[("a.yml", file)], &[], &fake::options()).unwrap();
+    assert!(stack.select(&["wbe".into()]).unwrap_err().starts_with("the files have no service \"wbe\""));
+    stack.select(&["web".into()]).unwrap();
+    assert_eq!(
+        (stack.parts.services.len(), stack.parts.directives.inactive),
+        (3, [format!("{}_cron", stack.name)].into())
+    );
+}

@@ -298,7 +298,7 @@ impl Plan {
                 continue;
             }
             if wanted.directives.inactive.contains(name) {
-                self.notes.push(format!("service {name} has no active profile, and stays as it is"));
+                self.notes.push(format!("service {name} is not selected or has no active profile, and stays as it is"));
                 continue;
             }
             let ownership = ownership("service", name);

@@ -34,6 +34,9 @@ pub struct InputFlags {
     /// Include services of this profile; may be repeated, '*' for all
     #[arg(long)]
     profile: Vec<String>,
+    /// Change only this service and those that it depends on; may be repeated
+    #[arg(long)]
+    pub(super) service: Vec<String>,
     /// Turn this relative path from a folder of a node into storage of the stack, with its content; may be repeated
     #[arg(long, value_name = "PATH")]
     pub(super) import: Vec<String>,

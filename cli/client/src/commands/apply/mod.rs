@@ -43,6 +43,9 @@ pub struct ApplyCommand {
     how: ApplyOptions,
     #[command(flatten)]
     files: FileFlags,
+    /// Build the images of `build` sections; this is the default
+    #[arg(long = "build", conflicts_with = "no_build")]
+    _build: bool,
     /// Build no images: those of `build` sections must exist
     #[arg(long)]
     no_build: bool,
@@ -57,7 +60,7 @@ pub struct ApplyCommand {
 impl ApplyCommand {
     /// As `docker stack deploy`, which builds nothing.
     pub fn of_deploy(inputs: InputFlags, how: ApplyOptions) -> Self {
-        Self { inputs, how, files: FileFlags::default(), no_build: true, dry_run: false, watch: false }
+        Self { inputs, how, files: FileFlags::default(), _build: false, no_build: true, dry_run: false, watch: false }
     }
 }
 
@@ -235,6 +238,9 @@ async fn read(
     };
     // Problems in the files are reported before those of reaching the cluster.
     let mut stack = opened.within(cluster).read(objects).map_err(|problems| reading_error(&problems))?;
+    if !inputs.service.is_empty() {
+        stack.select(&inputs.service).map_err(|why| anyhow::anyhow!("--service: {why}"))?;
+    }
     checkout::inspect(&mut stack, client, &inputs.import)?;
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
         stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);
