@@ -31,6 +31,7 @@ use super::reader::Scope;
 use super::stack::{Parts, StackService};
 use super::yaml::{Entry, Node};
 pub use load::load;
+pub use service::service_name;
 
 /// Compose files as one tree, after interpolation.
 #[derive(Debug, Default)]

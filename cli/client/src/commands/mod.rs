@@ -35,6 +35,7 @@ mod network;
 mod node;
 mod notify;
 mod port_forward;
+mod project;
 mod registry;
 mod servers;
 mod service;

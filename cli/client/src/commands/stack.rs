@@ -22,6 +22,7 @@ use super::history::{Subject, failures, load, logs};
 use super::service::print_services;
 use super::{TaskFlags, filter_pairs, filters};
 use crate::client::{Client, is_not_found};
+use crate::commands::project::StackName;
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -52,15 +53,15 @@ enum Action {
     },
     /// List the tasks of a stack
     Ps {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         #[command(flatten)]
         flags: TaskFlags,
     },
     /// List the services of a stack
     Services {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         /// Filter, KEY=VALUE; may be repeated
         #[arg(short, long)]
         filter: Vec<String>,
@@ -74,15 +75,15 @@ enum Action {
     Logs(logs::StackLogsFlags),
     /// List the failures of a stack's present and past tasks, with their causes and last lines
     Failures {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         #[command(flatten)]
         flags: failures::FailureFlags,
     },
     /// Show the CPU and memory that a stack used in the last week
     Metrics {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         #[command(flatten)]
         flags: load::LoadFlags,
     },
@@ -95,16 +96,16 @@ enum Action {
     Export(super::apply::export::ExportFlags),
     /// List the revisions of a stack, which `skep apply` stores
     History {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         /// Print complete revisions as JSON
         #[arg(long)]
         json: bool,
     },
     /// Return a stack to an earlier revision
     Rollback {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         /// The revision, as `skep stack history` lists it [default: the newest before the last apply that did not fail]
         revision: Option<u64>,
         /// Only show what would be changed
@@ -195,23 +196,25 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }
         Action::Ps { stack, flags } => {
-            let services = services_of(client, &stack, &[]).await?;
+            let services = services_of(client, &stack.get()?, &[]).await?;
             flags.print(client, "service", services.into_iter().map(|service| service.id).collect()).await?;
         }
         Action::Services { stack, filter, format, quiet } => {
-            print_services(&services_of(client, &stack, &filter).await?, format.as_deref(), quiet)?;
+            print_services(&services_of(client, &stack.get()?, &filter).await?, format.as_deref(), quiet)?;
         }
         Action::Logs(flags) => logs::run(flags, client).await?,
-        Action::Failures { stack, flags } => failures::run(Subject::Stack(stack), flags, client).await?,
-        Action::Metrics { stack, flags } => load::run(Subject::Stack(stack), flags, client).await?,
+        Action::Failures { stack, flags } => failures::run(Subject::Stack(stack.get()?), flags, client).await?,
+        Action::Metrics { stack, flags } => load::run(Subject::Stack(stack.get()?), flags, client).await?,
         Action::Storage(action) => super::stack_storage::run(action, client).await?,
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
-        Action::History { stack, json } => history(client, &stack, json).await?,
+        Action::History { stack, json } => history(client, &stack.get()?, json).await?,
         Action::Rollback { stack, revision, dry_run: true, keep_secrets, how, no_build: _ } => {
+            let stack = stack.get()?;
             super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how).await?;
         }
         Action::Rollback { stack, revision, dry_run: false, keep_secrets, how, no_build: _ } => {
+            let stack = stack.get()?;
             how.until_idle(client, &stack).await?;
             super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await?;
         }

@@ -6,6 +6,7 @@ use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_stack::inventory::Listed;
 
 use crate::client::{Client, encode};
+use crate::commands::project::StackName;
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -14,8 +15,8 @@ pub enum StorageAction {
     /// List the volumes, folders and paths of a stack, also after `skep stack rm`
     #[command(alias = "list")]
     Ls {
-        /// The stack
-        stack: String,
+        #[command(flatten)]
+        stack: StackName,
         /// json, or a text with fields such as {{.Name}}
         #[arg(long)]
         format: Option<String>,
@@ -36,7 +37,7 @@ pub async fn run(action: StorageAction, client: &Client) -> anyhow::Result<()> {
     match action {
         StorageAction::Ls { stack, format } => {
             let mut table = Table::new(&["NAME", "KIND", "SOURCE", "NODE", "ORIGIN", "SERVICES"]);
-            client.get::<Vec<Listed>>(&route(&stack)).await?.into_iter().for_each(|one| table.row(row(one)));
+            client.get::<Vec<Listed>>(&route(&stack.get()?)).await?.into_iter().for_each(|one| table.row(row(one)));
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }
         StorageAction::Rm { stack, names } => {

@@ -12,6 +12,7 @@ use skep_proto::text::is_unprintable;
 
 use super::{EARLIER_DAEMON, Gaps, Subject, TimeFlags, label, status_of};
 use crate::client::{Client, encode, for_each_line, whole};
+use crate::commands::project::StackName;
 use crate::output::broken_pipe;
 
 /// Print the logs of a stack's present and past tasks, sorted by time
@@ -34,8 +35,8 @@ pub struct StackLogsFlags {
     /// Print only the output of the containers
     #[arg(long)]
     raw: bool,
-    /// The stack
-    stack: String,
+    #[command(flatten)]
+    stack: StackName,
 }
 
 pub struct Search {
@@ -63,7 +64,7 @@ pub struct NoHistory;
 pub async fn run(flags: StackLogsFlags, client: &Client) -> anyhow::Result<()> {
     let StackLogsFlags { times, grep, follow, tail, timestamps, raw, stack } = flags;
     let style = Style { timestamps, label: if raw { None } else { Some(&label) }, separates_streams: false };
-    print(client, &Search { subject: Subject::Stack(stack), times, grep, follow, tail }, &style).await
+    print(client, &Search { subject: Subject::Stack(stack.get()?), times, grep, follow, tail }, &style).await
 }
 
 pub async fn print(client: &Client, search: &Search, style: &Style<'_>) -> anyhow::Result<()> {

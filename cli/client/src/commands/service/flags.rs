@@ -225,7 +225,7 @@ pub struct UpdateFlags {
     #[arg(long)]
     force: bool,
     /// The service
-    service: String,
+    pub(super) service: String,
 }
 
 impl CreateFlags {

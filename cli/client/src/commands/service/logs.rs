@@ -53,7 +53,7 @@ pub struct LogsFlags {
     #[arg(long)]
     raw: bool,
     /// The service or task
-    service: String,
+    pub(super) service: String,
 }
 
 /// What the argument names.

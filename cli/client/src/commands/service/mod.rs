@@ -150,9 +150,32 @@ enum Action {
     },
 }
 
+impl Action {
+    /// The arguments that may have the names of a Compose file. A removal needs the whole name.
+    fn services(&mut self) -> Vec<&mut String> {
+        match self {
+            Self::Create(_) | Self::Ls { .. } | Self::Rm { .. } => Vec::new(),
+            Self::Update(flags) => vec![&mut flags.service],
+            Self::Logs(flags) => vec![&mut flags.service],
+            Self::Exec(flags) => Vec::from_iter(flags.service_and_command.first_mut()),
+            Self::Run(flags) => Vec::from_iter(flags.service_and_command.first_mut()),
+            Self::Rollback { service, .. }
+            | Self::Promote { service }
+            | Self::Failures { service, .. }
+            | Self::Metrics { service, .. } => vec![service],
+            Self::Scale { services, .. }
+            | Self::Rebalance { services, .. }
+            | Self::Ps { services, .. }
+            | Self::Inspect { services, .. } => services.iter_mut().collect(),
+        }
+    }
+}
+
 #[boxed(?Send)]
 pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
-    match command.action {
+    let mut action = command.action;
+    super::project::qualify_services(client, action.services()).await;
+    match action {
         Action::Exec(flags) => return one_off::exec(flags, client).await,
         Action::Run(flags) => return one_off::run(flags, client).await,
         Action::Create(flags) => {

@@ -50,7 +50,7 @@ pub struct ExecFlags {
     process: ProcessFlags,
     /// The service, and the command
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["SERVICE", "COMMAND"])]
-    service_and_command: Vec<String>,
+    pub(super) service_and_command: Vec<String>,
 }
 
 /// Run a command once, with the image, variables, secrets, volumes and networks of a service
@@ -75,7 +75,7 @@ pub struct RunFlags {
     user: Option<String>,
     /// The service, and the command [default: the service's]
     #[arg(required = true, num_args = 1.., trailing_var_arg = true, value_names = ["SERVICE", "COMMAND"])]
-    service_and_command: Vec<String>,
+    pub(super) service_and_command: Vec<String>,
 }
 
 pub async fn exec(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
