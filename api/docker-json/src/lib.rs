@@ -7,6 +7,7 @@ pub mod as_json;
 pub mod credentials;
 pub mod decode;
 pub mod detach;
+pub mod disk_usage;
 mod error;
 pub mod fields;
 pub mod requests;

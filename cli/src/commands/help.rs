@@ -66,7 +66,7 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
             "image", "login", "logout",
         ],
     ),
-    ("General", &["inspect", "events", "changes", "info", "version", "completion", "help"]),
+    ("General", &["inspect", "events", "changes", "info", "system", "version", "completion", "help"]),
     ("The daemon", &["daemon"]),
 ];
 

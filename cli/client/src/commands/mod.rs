@@ -36,6 +36,7 @@ mod node;
 mod notify;
 mod port_forward;
 mod project;
+mod prune;
 mod registry;
 mod servers;
 mod service;
@@ -95,7 +96,8 @@ pub enum Command {
     Version(system::FormatFlags),
     /// Show the state of the daemon and its node
     Info(system::FormatFlags),
-    #[command(hide = true, subcommand)]
+    /// Show and free the disk space that this node uses
+    #[command(subcommand)]
     System(system::SystemCommand),
     Doctor(doctor::DoctorFlags),
     Dashboard(dashboard::DashboardFlags),
@@ -153,7 +155,7 @@ pub fn run(command: Command, connection: &Connection, commit: &str) -> anyhow::R
         Command::Notify(command) => block_on(notify::run(command, &client()?))?,
         Command::Token(command) => block_on(token::run(command, &client()?))?,
         Command::Version(flags) => block_on(system::version(flags, commit, &client()?))?,
-        Command::System(system::SystemCommand::DialStdio) => block_on(system::dial_stdio(&client()?))?,
+        Command::System(command) => block_on(system::run(command, &client()?))?,
         Command::Info(flags) => block_on(system::info(flags, &client()?))?,
     }
     Ok(ExitCode::SUCCESS)

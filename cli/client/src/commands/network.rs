@@ -12,6 +12,7 @@ use skep_docker_json::types::network::{
 
 use super::{filter_pairs, filters, inspect_each_with, pairs, remove_each};
 use crate::client::{Client, parse};
+use crate::commands::prune::{PruneFlags, Unused};
 use crate::output::format::Format;
 use crate::output::human::short_id;
 use crate::output::table::Table;
@@ -123,6 +124,8 @@ enum Action {
         /// The container
         container: String,
     },
+    /// Remove unused networks
+    Prune(PruneFlags),
     /// Remove networks
     #[command(alias = "remove")]
     Rm {
@@ -202,6 +205,7 @@ pub async fn run(command: NetworkCommand, client: &Client) -> anyhow::Result<()>
             let query = if verbose { "?verbose=true" } else { "" };
             inspect_each_with(client, "/networks", query, &networks).await?;
         }
+        Action::Prune(flags) => flags.run(client, &[Unused::Networks]).await?,
         Action::Rm { networks } => remove_each(client, "/networks", &networks).await?,
     }
     Ok(())

@@ -9,10 +9,11 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 
 use crate::client::{API_VERSION, Client, Endpoint};
+use crate::commands::prune::{PruneFlags, Unused};
 use crate::output::format::Format;
-use crate::output::human::binary_size;
+use crate::output::human::{binary_size, size};
+use crate::output::table::Table;
 
-/// Flags of both commands.
 #[derive(Debug, Args)]
 pub struct FormatFlags {
     /// json, or a text with fields
@@ -22,12 +23,49 @@ pub struct FormatFlags {
 
 #[derive(Debug, Subcommand)]
 pub enum SystemCommand {
+    /// Show the disk usage of this node
+    Df(FormatFlags),
+    /// Remove stopped containers, and unused networks, images and build cache
+    Prune {
+        /// Also remove images with a name
+        #[arg(short, long)]
+        all: bool,
+        /// Also remove unused anonymous volumes
+        #[arg(long)]
+        volumes: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
+    },
     /// Connect standard input and output to the daemon's socket; clients run this for ssh://
+    #[command(hide = true)]
     DialStdio,
 }
 
+pub async fn run(command: SystemCommand, client: &Client) -> anyhow::Result<()> {
+    match command {
+        SystemCommand::Df(flags) => disk_usage(flags, client).await,
+        SystemCommand::Prune { all, volumes, flags } => {
+            let mut kinds = vec![Unused::Containers, Unused::Networks];
+            kinds.extend(volumes.then_some(Unused::Volumes { all: false }));
+            kinds.extend([Unused::Images { all }, Unused::BuildCache { all }]);
+            flags.run(client, &kinds).await
+        }
+        SystemCommand::DialStdio => dial_stdio(client).await,
+    }
+}
+
+async fn disk_usage(flags: FormatFlags, client: &Client) -> anyhow::Result<()> {
+    let sums = skep_docker_json::disk_usage::sums(&client.get("/system/df").await?);
+    let mut table = Table::new(&["TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE"]);
+    for (kind, (sum, _)) in ["Images", "Containers", "Local Volumes", "Build Cache"].into_iter().zip(sums) {
+        let [total, active] = [sum.total_count, sum.active_count].map(|count| count.to_string());
+        table.row([kind.to_owned(), total, active, size(sum.total_size), size(sum.reclaimable)]);
+    }
+    table.print_as(flags.format.as_deref().map(Format::parse).transpose()?.as_ref())
+}
+
 /// Ends when the daemon closes the connection.
-pub async fn dial_stdio(client: &Client) -> anyhow::Result<()> {
+async fn dial_stdio(client: &Client) -> anyhow::Result<()> {
     let Endpoint::Unix(path) = client.endpoint() else { bail!("dial-stdio needs a Unix socket") };
     let stream = UnixStream::connect(path).await.with_context(|| {
         format!("connecting to {}: does the daemon run, and is this user in the group skep?", path.display())

@@ -2,12 +2,10 @@
 
 use clap::Args;
 use http::Method;
-use skep_docker_json::types::container::ContainersPruned;
 
 use super::attach::ExitWaiter;
-use crate::client::{Client, encode, is_not_found, parse};
-use crate::commands::{confirm, each, filter_pairs, filters};
-use crate::output::human::size;
+use crate::client::{Client, encode, is_not_found};
+use crate::commands::each;
 
 /// Containers, by name or id.
 #[derive(Debug, Args)]
@@ -66,17 +64,6 @@ pub struct RenameFlags {
     container: String,
     /// The new name
     name: String,
-}
-
-/// Remove all stopped containers
-#[derive(Debug, Args)]
-pub struct PruneFlags {
-    /// Filter, label=KEY[=VALUE]; may be repeated
-    #[arg(long)]
-    filter: Vec<String>,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    force: bool,
 }
 
 /// Runs `pause` or `unpause`.
@@ -143,21 +130,4 @@ pub async fn wait(names: Names, client: &Client) -> anyhow::Result<()> {
 pub async fn rename(flags: RenameFlags, client: &Client) -> anyhow::Result<()> {
     let path = format!("/containers/{}/rename?name={}", encode(&flags.container), encode(&flags.name));
     client.call(Method::POST, &path, None).await.map(drop)
-}
-
-pub async fn prune(flags: PruneFlags, client: &Client) -> anyhow::Result<()> {
-    if !flags.force && !confirm("WARNING! This will remove all stopped containers.")? {
-        return Ok(());
-    }
-    let wanted = filter_pairs(&flags.filter)?;
-    let path = format!("/containers/prune?filters={}", filters(&wanted));
-    let pruned: ContainersPruned = parse(&client.call(Method::POST, &path, None).await?)?;
-    let deleted = pruned.containers_deleted.unwrap_or_default();
-    if !deleted.is_empty() {
-        println!("Deleted Containers:");
-        deleted.iter().for_each(|id| println!("{id}"));
-        println!();
-    }
-    println!("Total reclaimed space: {}", size(pruned.space_reclaimed));
-    Ok(())
 }

@@ -27,6 +27,7 @@ use skep_io::task::boxed;
 
 use super::inspect;
 use crate::client::{Client, encode};
+use crate::commands::prune::{PruneFlags, Unused};
 
 pub use logs::{LogFlags, api_time};
 
@@ -47,7 +48,8 @@ enum Action {
     /// Show containers in full, as JSON
     Inspect(inspect::KindFlags),
     /// Remove all stopped containers
-    Prune(lifecycle::PruneFlags),
+    /// Remove all stopped containers
+    Prune(PruneFlags),
 }
 
 /// Commands that Docker also has without the noun.
@@ -109,7 +111,7 @@ pub async fn run(command: ContainerCommand, client: &Client) -> anyhow::Result<E
         Action::Verb(verb) => return run_verb(verb, client).await,
         Action::Ls(command) => list::list(command, client).await?,
         Action::Inspect(flags) => return inspect::run_kind(inspect::Kind::Container, flags, client).await,
-        Action::Prune(flags) => lifecycle::prune(flags, client).await?,
+        Action::Prune(flags) => flags.run(client, &[Unused::Containers]).await?,
     }
     Ok(ExitCode::SUCCESS)
 }

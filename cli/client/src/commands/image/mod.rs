@@ -20,14 +20,15 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use jiff::Timestamp;
 use serde_json::json;
-use skep_docker_json::types::image::{ImageDeleted, ImageSummary, ImagesPruned};
+use skep_docker_json::types::image::{ImageDeleted, ImageSummary};
 use skep_io::task::boxed;
 use skep_proto::reference::with_default_tag;
 use tokio::fs::File;
 use tokio_util::io::ReaderStream;
 
-use super::{confirm, each, filter_pairs, filters, inspect};
+use super::{each, filter_pairs, filters, inspect};
 use crate::client::{Body, Client, encode, is_not_found, parse};
+use crate::commands::prune::{PruneFlags, Unused};
 use crate::output::format::Format;
 use crate::output::human::{duration, short_id, size};
 use crate::output::table::Table;
@@ -64,7 +65,14 @@ enum Action {
     /// Show images in full, as JSON
     Inspect(inspect::KindFlags),
     /// Remove unused images
-    Prune(PruneFlags),
+    /// Remove unused images
+    Prune {
+        /// Also remove images with a name
+        #[arg(short, long)]
+        all: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
+    },
 }
 
 /// Commands that Docker also has without the noun.
@@ -158,20 +166,6 @@ pub struct TagFlags {
     target: String,
 }
 
-/// Remove unused images
-#[derive(Debug, Args)]
-pub struct PruneFlags {
-    /// Also remove images with a name
-    #[arg(short, long)]
-    all: bool,
-    /// Filter, label=KEY[=VALUE]; may be repeated
-    #[arg(long)]
-    filter: Vec<String>,
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    force: bool,
-}
-
 pub async fn run(command: ImageCommand, client: &Client) -> anyhow::Result<ExitCode> {
     match command.action {
         Action::Ls(flags) => list(flags, client).await?,
@@ -184,7 +178,7 @@ pub async fn run(command: ImageCommand, client: &Client) -> anyhow::Result<ExitC
         Action::History(flags) => history::run(flags, client).await?,
         Action::Tag(flags) => tag(flags, client).await?,
         Action::Inspect(flags) => return inspect::run_kind(inspect::Kind::Image, flags, client).await,
-        Action::Prune(flags) => prune(flags, client).await?,
+        Action::Prune { all, flags } => flags.run(client, &[Unused::Images { all }]).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -330,31 +324,4 @@ fn platform_query(platform: Option<&str>) -> anyhow::Result<String> {
         _ => bail!("invalid platform {platform:?}: write OS/ARCH or OS/ARCH/VARIANT"),
     };
     Ok(format!("&platform={}", encode(&json.to_string())))
-}
-
-async fn prune(flags: PruneFlags, client: &Client) -> anyhow::Result<()> {
-    let warning = match flags.all {
-        true => "WARNING! This will remove all images without at least one container associated to them.",
-        false => "WARNING! This will remove all dangling images.",
-    };
-    if !flags.force && !confirm(warning)? {
-        return Ok(());
-    }
-    let mut wanted = filter_pairs(&flags.filter)?;
-    wanted.push(("dangling".to_owned(), vec![(!flags.all).to_string()]));
-    let path = format!("/images/prune?filters={}", filters(&wanted));
-    let pruned: ImagesPruned = parse(&client.call(Method::POST, &path, None).await?)?;
-    let deleted = pruned.images_deleted.unwrap_or_default();
-    if !deleted.is_empty() {
-        println!("Deleted Images:");
-        for line in deleted {
-            match line {
-                ImageDeleted::Untagged(name) => println!("untagged: {name}"),
-                ImageDeleted::Deleted(id) => println!("deleted: {id}"),
-            }
-        }
-        println!();
-    }
-    println!("Total reclaimed space: {}", size(pruned.space_reclaimed));
-    Ok(())
 }

@@ -14,6 +14,7 @@ use skep_proto::model::volume::{VolumeChoice, VolumeCopy};
 
 use super::{inspect_each, remove_each};
 use crate::client::{Client, encode, parse};
+use crate::commands::prune::{PruneFlags, Unused};
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -97,6 +98,14 @@ enum Action {
         #[arg(required = true)]
         volumes: Vec<String>,
     },
+    /// Remove unused anonymous volumes of this node
+    Prune {
+        /// Also remove volumes with a name
+        #[arg(short, long)]
+        all: bool,
+        #[command(flatten)]
+        flags: PruneFlags,
+    },
     /// Remove volumes
     #[command(alias = "remove")]
     Rm {
@@ -148,6 +157,7 @@ pub async fn run(command: VolumeCommand, client: &Client) -> anyhow::Result<()> 
             table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
         }
         Action::Inspect { volumes } => inspect_each(client, "/volumes", &volumes).await?,
+        Action::Prune { all, flags } => flags.run(client, &[Unused::Volumes { all }]).await?,
         Action::Rm { volumes } => remove_each(client, "/volumes", &volumes).await?,
     }
     Ok(())
