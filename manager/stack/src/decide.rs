@@ -99,6 +99,7 @@ pub fn decide(
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
     answer.refusals = [observe::missing(state, wanted), plan.refusals.clone()].concat();
+    answer.allowances = plan.allowances.clone();
     answer.warnings = [warnings, crate::pods::hidden_services(state, wanted)].concat();
     let mut changes = Vec::new();
     for step in &plan.steps {

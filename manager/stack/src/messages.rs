@@ -154,6 +154,7 @@ pub struct Answer {
     pub text: String,
     /// If there are any, nothing is changed.
     pub refusals: Vec<Refusal>,
+    pub allowances: skep_plan::LackingAllowances,
     /// What the refusals of an [unattended](Request::unattended) apply come to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<skep_proto::model::follow::Cause>,

@@ -129,6 +129,15 @@ pub struct Refusal {
     pub message: String,
 }
 
+/// What nodes must allow before the plan can be executed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct LackingAllowances {
+    /// The words of `skep node policy`, by host name.
+    pub nodes: BTreeMap<String, BTreeSet<String>>,
+    /// How many of the plan's refusals are about them.
+    pub refusals: usize,
+}
+
 /// Something that an apply would destroy or leave behind, which needs the user's consent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
@@ -152,6 +161,7 @@ pub struct Plan {
     pub losses: Vec<Loss>,
     /// If there are any, nothing is executed.
     pub refusals: Vec<Refusal>,
+    pub allowances: LackingAllowances,
     /// Services that may come from the given files or from others. They are kept unless the user decides otherwise.
     pub doubts: Vec<String>,
     /// Specs of services of earlier files that the given files change.

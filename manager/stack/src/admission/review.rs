@@ -41,6 +41,12 @@ pub fn add_to(
              `skep node policy {node} --allow {all}`",
             words(missing.iter())
         );
+        plan.allowances
+            .nodes
+            .entry(node.clone())
+            .or_default()
+            .extend(missing.iter().map(|what| what.as_str().to_owned()));
+        plan.allowances.refusals += 1;
         plan.refusals.push(Refusal { about: (*name).clone(), message });
     }
     warnings

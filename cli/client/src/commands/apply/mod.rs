@@ -300,8 +300,15 @@ pub async fn apply(
         ..request
     };
     let mut answer = files::submit(client, &mut request, flags.quiet).await?;
+    let can_ask = flags.output == Output::Text && crate::terminal::can_ask();
+    if can_ask && may_allow(&answer)? {
+        for (node, words) in &answer.allowances.nodes {
+            super::node::policy(client, node, &Vec::from_iter(words.clone()), &[]).await?;
+        }
+        answer = files::submit(client, &mut request, flags.quiet).await?;
+    }
     let losses = answer.open_losses();
-    if !losses.is_empty() && flags.output == Output::Text && crate::terminal::can_ask() && may_lose(&losses)? {
+    if !losses.is_empty() && can_ask && may_lose(&losses)? {
         request.accepted_losses.extend(losses.iter().map(|loss| loss.name.clone()));
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
@@ -375,6 +382,18 @@ fn refuse(files: Option<&Stack>, answer: &Answer) -> anyhow::Result<()> {
         None => answer.refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("\n"),
     };
     bail!("this cannot be done; nothing was changed\n{message}")
+}
+
+/// Asks for the allowances that the files need, if nothing else stands in the way.
+fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<bool> {
+    if refusals.is_empty() || allowances.refusals < refusals.len() {
+        return Ok(false);
+    }
+    let lines = Vec::from_iter(refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)));
+    super::confirm(&format!(
+        "{}\nskep can run that now. It then holds for all services on that node.",
+        lines.join("\n")
+    ))
 }
 
 fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {

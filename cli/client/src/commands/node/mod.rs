@@ -158,7 +158,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             update(client, &node, change).await?;
             println!("{node}");
         }
-        Action::Policy { node, allow, deny } => policy(client, &node, &allow, &deny).await?,
+        Action::Policy { node, allow, deny } => println!("{}", policy(client, &node, &allow, &deny).await?),
         Action::Drain { node, wait, leave_volumes } => {
             let mut found = get(client, &node).await?;
             found.spec.availability = "drain".into();
@@ -197,7 +197,8 @@ async fn lost_volumes(client: &Client) -> Vec<VolumeCopy> {
 }
 
 /// Changes and prints the permissions of a node. Running tasks stay; only later placements follow the change.
-async fn policy(client: &Client, node: &str, allow: &[String], deny: &[String]) -> anyhow::Result<()> {
+/// Returns what the node allows afterwards.
+pub(super) async fn policy(client: &Client, node: &str, allow: &[String], deny: &[String]) -> anyhow::Result<String> {
     let known = Allowance::ALL.map(Allowance::as_str);
     if let Some(wrong) = allow.iter().chain(deny).find(|word| !known.contains(&word.as_str())) {
         bail!("unknown permission {wrong:?}: use {}", known.join(", "));
@@ -213,8 +214,7 @@ async fn policy(client: &Client, node: &str, allow: &[String], deny: &[String]) 
         spec.labels.insert(ALLOW_LABEL.to_owned(), now.join(","));
         put(client, &found, &spec).await?;
     }
-    println!("{}", if now.is_empty() { "no special permissions".to_owned() } else { now.join(",") });
-    Ok(())
+    Ok(if now.is_empty() { "no special permissions".to_owned() } else { now.join(",") })
 }
 
 /// Reports each change with the text of Docker's client.
