@@ -46,6 +46,8 @@ pub struct Remarks {
     pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
     pub takeover: crate::takeover::Takeover,
+    /// External networks that the apply creates.
+    pub networks: Vec<NetworkSpec>,
     pub change: StackChange,
     /// For the revision.
     pub author: Option<String>,
@@ -85,6 +87,8 @@ pub fn decide(
     let mut history = History::of(state, &wanted.name)?;
     let mut observed = observe::observe(state, wanted, &request.contents, &history);
     let mut plan = plan(wanted, &observed, request.how);
+    let networks = remarks.networks.into_iter();
+    plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
     remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_tasks(step, &refusal.about)));
@@ -98,7 +102,7 @@ pub fn decide(
     let warnings = crate::admission::check(&mut plan, request, state);
     let mut answer =
         Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
-    answer.refusals = [observe::missing(state, wanted), plan.refusals.clone()].concat();
+    answer.refusals = [observe::missing(state, wanted, &plan), plan.refusals.clone()].concat();
     answer.allowances = plan.allowances.clone();
     answer.warnings = [warnings, crate::pods::hidden_services(state, wanted)].concat();
     let mut changes = Vec::new();

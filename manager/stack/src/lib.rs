@@ -17,6 +17,7 @@ pub mod inventory;
 mod kept_images;
 mod limit;
 mod messages;
+mod networks;
 mod observe;
 mod older_secrets;
 mod one_offs;

@@ -133,11 +133,15 @@ pub fn with_network_names(spec: &ServiceSpec, state: &dyn ClusterState) -> Servi
 }
 
 /// Refusals for the external networks, secrets and configs that do not exist.
-pub fn missing(state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
+pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_plan::Plan) -> Vec<Refusal> {
     let (networks, files) = (state.networks(), files(state));
     let exists = |name: &&String| {
         ["host", "bridge", "none"].contains(&name.as_str())
             || networks.iter().any(|n| n.spec.annotations.name == **name)
+            || plan
+                .steps
+                .iter()
+                .any(|step| matches!(step, skep_plan::Step::MakeNetwork { name: new, .. } if new == *name))
     };
     let networks = wanted.external_networks.iter().filter(|name| !exists(name)).map(|name| {
         let command = format!("skep network create -d overlay {name}");

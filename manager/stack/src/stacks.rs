@@ -33,7 +33,7 @@ use crate::storage::Resolver;
 use crate::unattended::Shortfall;
 use crate::{
     Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, kept_images,
-    observe,
+    networks, observe,
 };
 
 /// Services whose images are looked up at a time.
@@ -121,7 +121,7 @@ impl Stacks {
         remarks.losses.append(&mut attached.losses);
         resolver.find_backups(&request, &mut remarks, &*self.control).await;
         let warnings = std::mem::take(&mut remarks.warnings);
-        let takeover = remarks.takeover.clone().run(self.backend.clone());
+        let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
         if is_compose
@@ -181,6 +181,23 @@ impl Stacks {
             .iter_mut()
             .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
         Ok(answer)
+    }
+
+    /// Plans the use of networks from outside the stack. Returns what follows an accepted apply: it removes the bridges and
+    /// stops the containers that the stack replaces, and yields warnings.
+    async fn take_over(
+        &self,
+        wanted: &mut Wanted,
+        remarks: &mut Remarks,
+    ) -> Result<impl Future<Output = Vec<String>> + use<>, StackError> {
+        let mut bridges = Vec::new();
+        if let (Some(backend), Some(_), None) = (&self.backend, &wanted.checkout, &self.limit) {
+            let state = self.control.state();
+            networks::share(wanted, remarks, &*state);
+            bridges = networks::adopt(backend, wanted, remarks, &*state).await.map_err(internal)?;
+        }
+        let (backend, containers) = (self.backend.clone(), remarks.takeover.clone());
+        Ok(async move { [networks::remove(backend.clone(), bridges).await, containers.run(backend).await].concat() })
     }
 
     /// Refuses a rollback whose images are gone. This node may be the only one that has those of an apply, and never

@@ -29,7 +29,7 @@ pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) -> Ve
     let Some(mut trial) = state.trial() else { return warnings };
     order(&mut plan.steps, &*trial);
     // These two have their own refusals, of which a trial would only show the consequences.
-    let (Some(targets), []) = (targets(plan, request, state), &observe::missing(state, wanted)[..]) else {
+    let (Some(targets), []) = (targets(plan, request, state), &observe::missing(state, wanted, plan)[..]) else {
         return warnings;
     };
     match targets.chunk_by(|a, b| a.phase == b.phase).try_for_each(|phase| run(phase, &mut *trial)) {
