@@ -30,23 +30,24 @@ impl Group {
 
     /// `the volumes a and b, and the path /c`.
     fn storage(&self) -> String {
-        let (mut volumes, mut paths) = (Vec::new(), Vec::new());
+        let (mut volumes, mut paths, mut network) = (Vec::new(), Vec::new(), None);
         for tie in &self.ties {
             match &tie.storage {
                 Shared::Volume(name) | Shared::Memory(name) => volumes.push(name.clone()),
                 Shared::Path(path) => paths.push(path.clone()),
+                Shared::HostNetwork => network = Some("the host's network".to_owned()),
             }
         }
         let kinds = [("volume", volumes), ("path", paths)].into_iter().filter(|(_, names)| !names.is_empty());
         let plural = |names: &[String]| if names.len() == 1 { "" } else { "s" };
         let phrases = kinds.map(|(kind, names)| format!("the {kind}{} {}", plural(&names), listed(&names, "and")));
-        Vec::from_iter(phrases).join(", and ")
+        Vec::from_iter(phrases.chain(network)).join(", and ")
     }
 }
 
 impl Project<'_> {
     pub(super) fn place_groups(&mut self, ties: Vec<Tie>) {
-        let (mut open, mut questions) = (Vec::new(), Vec::new());
+        let (mut open, mut questions, mut placed) = (Vec::new(), Vec::new(), Vec::new());
         for group in self.groups(ties) {
             let first = group.members.first().copied().unwrap_or_default();
             if group.allowed.as_ref().is_some_and(BTreeSet::is_empty) {
@@ -58,6 +59,7 @@ impl Project<'_> {
                 continue;
             }
             let place = self.present_place(&group);
+            placed.extend(place);
             let takes_tasks = |node: NodeId| {
                 let node = self.state.node(node);
                 node.is_some_and(|node| {
@@ -82,6 +84,7 @@ impl Project<'_> {
             questions.push(ServiceGroup { services, nodes, preferred: preferred.or(group.owners.first().copied()) });
             open.push((group, place, first));
         }
+        self.prefer_home(&mut questions, placed);
         let mut answers = self.state.fit(&questions).into_iter();
         for (group, place, first) in open {
             let (names, storage) = (self.service_names(&group.members), group.storage());

@@ -22,6 +22,7 @@ mod containers;
 mod empty_start;
 mod gather;
 mod groups;
+mod home;
 mod implied;
 mod paths;
 mod relative;
@@ -85,6 +86,7 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: Ho
     project.place_relative_paths(how.force || how.prune == Prune::Labelled);
     let mut ties = project.tie_volumes();
     ties.extend(project.tie_paths());
+    ties.extend(project.tie_host_network());
     project.place_groups(ties);
     for member in &mut project.members {
         // A spec without a record would keep the present one.
@@ -160,13 +162,14 @@ enum Shared {
     /// A volume that is a tmpfs.
     Memory(String),
     Path(String),
+    HostNetwork,
 }
 
 impl Tie {
     fn movable(&self) -> Option<&String> {
         match &self.storage {
             Shared::Volume(name) => Some(name),
-            Shared::Memory(_) | Shared::Path(_) => None,
+            Shared::Memory(_) | Shared::Path(_) | Shared::HostNetwork => None,
         }
     }
 }

@@ -214,7 +214,7 @@ impl Project<'_> {
 }
 
 /// The paths that differ between nodes, and whether the service writes to them.
-fn host_paths(spec: &ServiceSpec) -> impl Iterator<Item = (String, bool)> + '_ {
+pub(super) fn host_paths(spec: &ServiceSpec) -> impl Iterator<Item = (String, bool)> + '_ {
     let paths = spec.mounts().filter_map(|mount| Some((mount.host_path()?, mount.read_only)));
     let own = paths.filter(|(path, is_read_only)| {
         path.starts_with('/') && !path.contains("{{") && !is_system_path(path, *is_read_only)

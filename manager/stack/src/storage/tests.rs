@@ -282,6 +282,7 @@ fn writers_of_a_host_path_go_to_its_content_and_stay() {
     site.put_path("w1", "/media", FoundPath::default());
     site.put_path("w2", "/media", FoundPath::default());
     NODES.iter().for_each(|node| site.put_path(node, "/nas", FoundPath { is_shared: true, ..FoundPath::default() }));
+    site.put_path("w2", "/srv/new", FoundPath { is_empty: true, ..FoundPath::default() });
     let mut services = vec![
         "a: volumes: ['/srv/a:/a:ro']",
         "x: volumes: ['/srv/a/x:/x']",
@@ -560,4 +561,26 @@ fn a_volume_of_an_image_that_could_not_be_read_is_not_dropped_without_consent() 
     }
     site.facts.present.insert("demo_db".into(), Some(Vec::new()));
     site.apply(&["db: init: true"], "").expect("only the new image has the volume");
+}
+
+#[test]
+fn new_data_and_the_hosts_network_go_where_the_stack_has_data() {
+    let mut site = Site::new();
+    site.put_path("w1", "/srv/a", FoundPath::default());
+    let services = [
+        "a: volumes: ['/srv/a:/a']",
+        "b: volumes: ['/srv/b:/b']",
+        "c: network_mode: host",
+        "db: volumes: ['v:/v']",
+        "web: init: true",
+    ];
+    for _ in 0..2 {
+        site.apply(&services, "v: ").unwrap();
+        assert_eq!(["a", "b", "c"].map(|key| site.nodes(key)), [[id("w1")]; 3].map(Vec::from));
+        assert_eq!(
+            ["db", "web"].map(|key| site.spec(key).storage.as_ref().map(|own| own.home)),
+            [Some(Some(id("w1"))), None]
+        );
+    }
+    assert_eq!(site.changes, 0);
 }

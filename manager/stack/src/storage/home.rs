@@ -1,0 +1,82 @@
+//! The node that stands for a project's one host. New groups go there if they fit; nothing that runs is moved.
+
+use std::collections::BTreeMap;
+
+use skep_backend::state::{GroupFit, ServiceGroup};
+use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
+
+use super::paths::host_paths;
+use super::{Project, Shared, Tie};
+
+impl Project<'_> {
+    /// Services on the host's network find each other on its loopback address.
+    pub(super) fn tie_host_network(&mut self) -> Vec<Tie> {
+        let mut ties = Vec::new();
+        for position in 0..self.members.len() {
+            let (member, users) = (&self.members[position], [position].into());
+            if !is_on_host_network(&member.spec) || member.spec.mode != (ServiceMode::Replicated { replicas: 1 }) {
+                continue;
+            }
+            match member
+                .present
+                .as_ref()
+                .filter(|present| is_on_host_network(&present.spec))
+                .map(|present| fixed_node(&present.spec))
+            {
+                // An earlier release has placed it.
+                Some(None) => continue,
+                Some(Some(node)) if member.allowed.is_none() && self.suits(&users, node) => {
+                    self.members[position].restrict(&[node].into());
+                }
+                Some(Some(_)) | None => {}
+            }
+            ties.push(Tie { storage: Shared::HostNetwork, users });
+        }
+        ties
+    }
+
+    /// Gives the groups without a preferred node one. `placed` are the nodes of the stack's other groups.
+    pub(super) fn prefer_home(&self, groups: &mut [ServiceGroup], placed: Vec<NodeId>) {
+        if groups.iter().all(|group| group.preferred.is_some()) {
+            return;
+        }
+        let is_of_host = |group: &ServiceGroup| group.services.iter().any(means_this_host);
+        let of_hosts = self.state.services().into_iter().filter(|service| means_this_host(&service.spec));
+        let decided =
+            groups.iter().filter(|group| is_of_host(group) && group.nodes.len() == 1).map(|group| group.nodes[0]);
+        let of_host = most_frequent(of_hosts.filter_map(|service| fixed_node(&service.spec)).chain(decided));
+        let of_stack = most_frequent(placed.into_iter().chain(groups.iter().filter_map(|group| group.preferred)))
+            .or_else(|| {
+                let services = groups.iter().flat_map(|group| group.services.clone()).collect();
+                let preferred = if groups.iter().any(is_of_host) { of_host } else { None };
+                match self.state.fit(&[ServiceGroup { services, nodes: Vec::new(), preferred }]).pop()? {
+                    GroupFit::Node(node) => Some(node),
+                    GroupFit::NoNodeFor(..) | GroupFit::NotTogether(_) => preferred,
+                }
+            });
+        for group in groups.iter_mut().filter(|group| group.preferred.is_none()) {
+            group.preferred = if is_of_host(group) { of_host.or(of_stack) } else { of_stack };
+        }
+    }
+}
+
+fn is_on_host_network(spec: &ServiceSpec) -> bool {
+    spec.task.networks.iter().any(|network| network.target == "host")
+}
+
+fn means_this_host(spec: &ServiceSpec) -> bool {
+    is_on_host_network(spec) || host_paths(spec).any(|(_, is_written)| is_written)
+}
+
+fn fixed_node(spec: &ServiceSpec) -> Option<NodeId> {
+    match spec.storage.as_ref()?.nodes[..] {
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
+fn most_frequent(nodes: impl Iterator<Item = NodeId>) -> Option<NodeId> {
+    let mut counts = BTreeMap::<NodeId, usize>::new();
+    nodes.for_each(|node| *counts.entry(node).or_default() += 1);
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(node, _)| node)
+}
