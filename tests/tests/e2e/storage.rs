@@ -96,6 +96,11 @@ fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
     assert!(stays.contains("shop_archive.1: its host paths are on this node"), "{stays}");
     each_sees_its_own(&lab);
     assert_eq!(["db", "web", "worker", "cache"].map(|service| node_of(&lab, service)), ["w1"; 4]);
+    eventually("a plain container gets no empty volume in place of the stack's", || {
+        let refusal = lab.docker("m1", "run --rm -v shop_media:/data busybox:test true").unwrap_err().to_string();
+        ensure!(refusal.contains("the data of the volume shop_media is on node w1"), "{refusal}");
+        Ok(())
+    });
 
     lab.skep("m1", "node activate w2").unwrap();
     lab.nodes().iter().for_each(|node| drop(lab.lab(&["power-off", node.as_str()]).unwrap()));

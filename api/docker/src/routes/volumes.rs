@@ -118,6 +118,21 @@ pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> 
     warnings
 }
 
+/// Refuses a container that would get an empty volume in place of a stack's. Returns warnings about other copies.
+pub(super) async fn check_owners(app: &App, spec: &ContainerSpec) -> Result<Vec<String>, ApiError> {
+    let mut warnings = Vec::new();
+    for name in spec.mounts.iter().filter_map(|mount| mount.local_volume()) {
+        let Some(node) = app.backend.other_owner(name) else { continue };
+        let advice =
+            format!("the data of the volume {name} is on node {node}: run this there, or use `skep service run`");
+        if app.engine().volume(name).await.is_err() {
+            return Err(ApiError::conflict(format!("{advice}; `docker volume create {name}` makes an empty one here")));
+        }
+        warnings.push(advice);
+    }
+    Ok(warnings)
+}
+
 /// `GET /volumes/{name}` (Engine API, Volume, "Inspect a volume").
 async fn inspect(
     State(app): State<App>,
