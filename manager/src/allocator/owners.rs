@@ -33,7 +33,10 @@ pub fn owners(state: &State) -> impl Iterator<Item = (Number, Owner<'_>)> {
     let peers = ((Protocol::Tcp, PEERS_PORT), Owner::Cluster("images and volumes on their way between nodes"));
     let of_nodes = state.nodes().values().flat_map(|node| {
         let manager = node.manager.map(|own| ((Protocol::Tcp, own.address.port()), Owner::Cluster("its managers")));
-        let tunnels = Owner::Cluster("the tunnels between its nodes (the daemon's --wireguard-port)");
+        let tunnels = Owner::Cluster(
+            "the tunnels between its nodes (to move them, open another port, set `wireguard-port` in \
+             /etc/skep/daemon.yml on every node, and restart skep there)",
+        );
         let tunnels = node.description.wireguard.as_ref().map(|own| ((Protocol::Udp, own.port), tunnels));
         // The report of a lost node cannot be corrected.
         let listeners = if node.state == NodeState::Ready { &node.description.listeners[..] } else { &[] };

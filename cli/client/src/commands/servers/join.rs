@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::client::ssh::Destination;
 use crate::output::table::Table;
 
-const WIREGUARD: &str = "51820/udp";
+const WIREGUARD_PORT: u16 = 51820;
 
 /// Install skep on servers by SSH, and form a cluster of them
 ///
@@ -50,6 +50,9 @@ struct JoinFlags {
     /// Port on which managers listen for nodes
     #[arg(long, default_value_t = CLUSTER_PORT)]
     port: u16,
+    /// UDP port of the tunnels between nodes, if an application needs the usual one [default: 51820]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    wireguard_port: Option<u16>,
     #[command(flatten)]
     flags: Flags,
 }
@@ -103,6 +106,10 @@ impl JoinFlags {
         }
         let installing = || servers.iter().filter(|server| installs(server));
         on_all(installing(), async |server| server.send(&sources).await).await?;
+        if let Some(port) = self.wireguard_port {
+            let new = servers.iter().filter(|server| server.node().is_none());
+            on_all(new, async |server| server.configure("wireguard-port", &port.to_string()).await).await?;
+        }
         on_all(installing(), async |server| server.activate().await).await?;
         let ports = self.ports();
         let ports = ports.each_ref().map(String::as_str);
@@ -120,7 +127,7 @@ impl JoinFlags {
 
     /// Workers get the managers' port too, for their promotion.
     fn ports(&self) -> [String; 2] {
-        [format!("{}/tcp", self.port), WIREGUARD.to_owned()]
+        [format!("{}/tcp", self.port), format!("{}/udp", self.wireguard_port.unwrap_or(WIREGUARD_PORT))]
     }
 
     fn advertised(&self, server: &Server) -> String {

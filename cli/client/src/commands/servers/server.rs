@@ -152,6 +152,10 @@ impl Server {
         run(&self.destination, &["activate"], UNIT.as_bytes()).await.map(drop)
     }
 
+    pub async fn configure(&self, key: &str, value: &str) -> anyhow::Result<()> {
+        run(&self.destination, &["configure", key, value], &[]).await.map(drop)
+    }
+
     pub async fn open_ports(&self, ports: &[&str]) -> anyhow::Result<()> {
         run(&self.destination, &[&["open_ports"], ports].concat(), &[]).await.map(drop)
     }

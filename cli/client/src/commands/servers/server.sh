@@ -79,6 +79,18 @@ activate() {
   timeout 300 systemctl restart skep || { journalctl -q --no-pager -o cat -n 10 _SYSTEMD_UNIT=skep.service >&2; exit 1; }
 }
 
+# KEY VALUE: a setting of the daemon.
+configure() {
+  file=/etc/skep/daemon.yml
+  ! grep -qsx "$1: $2" $file || return 0
+  mkdir -p /etc/skep
+  touch $file
+  cp -p $file $file.new
+  { grep -v "^$1:" $file || true; echo "$1: $2"; } >$file.new
+  mv $file.new $file
+  [ "$(unit ActiveState)" != active ] || timeout 300 systemctl restart skep
+}
+
 # PORT/PROTOCOL...
 open_ports() {
   for port; do
