@@ -63,8 +63,12 @@ impl Images {
         let state = self.0.catalog.state();
         let named = named_keys(&state, peers).await;
         let records = state.images.values().map(|stored| &stored.record);
+        let now = (self.0.clock)();
+        let is_being_applied = |record: &ImageRecord| {
+            has_sent_files(&state, record) && now.since(Timestamp(record.used_at)) < UPLOAD_GRACE
+        };
         let needed = records.filter(|record| match &named {
-            Some(named) => keys(&state, record).any(|key| named.contains(&key)),
+            Some(named) => is_being_applied(record) || keys(&state, record).any(|key| named.contains(&key)),
             None => record.cluster_use.is_some() || has_sent_files(&state, record),
         });
         needed.filter_map(|record| self.hold(&record.id.to_string()).ok()).collect()
