@@ -265,7 +265,7 @@ async fn roll_back(client: &Client, service: &str, wait: &WaitFlags) -> anyhow::
     let (found, path) = get_for_update(client, service).await?;
     client.post(&format!("{path}&rollback=previous"), &found.spec).await?;
     println!("{service}");
-    wait.until_converged(client, &found.id).await
+    wait.until_rolled_back(client, &found.id).await
 }
 
 async fn inspect(client: &Client, format: Option<&str>, pretty: bool, services: &[String]) -> anyhow::Result<()> {

@@ -18,6 +18,8 @@ use super::outcome;
 const POLL: Duration = Duration::from_millis(100);
 /// How long a service must stay converged, as with Docker's client.
 const STABLE: Duration = Duration::from_secs(5);
+const FAILED_UPDATE: [&str; 3] = ["paused", "rollback_paused", "rollback_completed"];
+const FAILED_ROLLBACK: [&str; 2] = ["paused", "rollback_paused"];
 
 /// Flags for waiting until a service has converged.
 #[derive(Debug, Default, Args)]
@@ -36,10 +38,18 @@ impl WaitFlags {
     /// # Errors
     /// As [`wait_until_converged`].
     pub async fn until_converged(&self, client: &Client, service: &str) -> anyhow::Result<()> {
+        self.wait(client, service, &FAILED_UPDATE).await
+    }
+
+    pub async fn until_rolled_back(&self, client: &Client, service: &str) -> anyhow::Result<()> {
+        self.wait(client, service, &FAILED_ROLLBACK).await
+    }
+
+    async fn wait(&self, client: &Client, service: &str, failures: &[&str]) -> anyhow::Result<()> {
         if self.detach {
             return Ok(());
         }
-        wait(client, service, !self.quiet && std::io::stderr().is_terminal()).await
+        wait(client, service, failures, !self.quiet && std::io::stderr().is_terminal()).await
     }
 }
 
@@ -63,10 +73,10 @@ struct ServiceProgress {
 /// # Errors
 /// When the update was paused or rolled back, or the restart policy allows no further attempt.
 pub async fn wait_until_converged(client: &Client, service: &str) -> anyhow::Result<()> {
-    wait(client, service, std::io::stderr().is_terminal()).await
+    wait(client, service, &FAILED_UPDATE, std::io::stderr().is_terminal()).await
 }
 
-async fn wait(client: &Client, service: &str, shown: bool) -> anyhow::Result<()> {
+async fn wait(client: &Client, service: &str, failures: &[&str], shown: bool) -> anyhow::Result<()> {
     let bar = if shown { ProgressBar::new(1) } else { ProgressBar::hidden() };
     bar.set_style(ProgressStyle::with_template("{prefix} [{bar:30}] {pos}/{len} {msg}").expect("the template is ours"));
     let (mut since, mut over): (Option<Instant>, Option<Instant>) = (None, None);
@@ -96,7 +106,7 @@ async fn wait(client: &Client, service: &str, shown: bool) -> anyhow::Result<()>
                 last_line = line;
             }
         }
-        if let Some(state @ ("paused" | "rollback_paused" | "rollback_completed")) = progress.update.as_deref() {
+        if let Some(state) = progress.update.as_deref().filter(|state| failures.contains(state)) {
             bar.abandon();
             bail!(
                 "{}: the update is {}: {}",
