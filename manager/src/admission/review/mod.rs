@@ -92,9 +92,14 @@ fn of_allowances(review: &mut Review, spec: &ServiceSpec, before: Option<&Servic
     let missing = |node: &Node| Vec::from_iter(needs.iter().copied().filter(|what| !node.grants(*what)));
     let suitable =
         state.nodes().values().filter(|node| node.spec.availability == Availability::Active && suits(node, &spec.task));
+    let storage = spec.storage.as_deref().cloned().unwrap_or_default();
+    let has_data = |node: &Node| {
+        storage.nodes.contains(&node.id) || storage.volumes.iter().any(|name| state.volume_on(name, node.id).is_some())
+    };
     // Only a manager's socket shows the cluster.
-    let best = suitable
-        .min_by_key(|node| (missing(node).len(), node.spec.role != NodeRole::Manager, &node.description.hostname));
+    let best = suitable.min_by_key(|node| {
+        (!has_data(node), missing(node).len(), node.spec.role != NodeRole::Manager, &node.description.hostname)
+    });
     let Some(node) = best else { return };
     let (name, missing) = (&node.description.hostname, missing(node));
     if !missing.is_empty() {

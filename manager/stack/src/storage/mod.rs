@@ -187,9 +187,11 @@ impl<'a> Project<'a> {
         let member = |(name, mounts): (&String, &skep_plan::checkout::ServiceMounts)| {
             let spec = wanted.services.get(name)?.clone();
             let constraints = &spec.task.placement.constraints;
-            // Without any node that allows them, the plan says which one should.
+            // Without any node that allows them, the plan says which one should. Data does not move for an allowance.
+            let has_data = by_name.get(name).is_some_and(|present| present.spec.task.written().next().is_some());
             let mut needs = spec.task.allowances();
-            if !nodes.iter().any(|node| needs.iter().all(|what| node.grants(*what))) {
+            let is_new = by_name.get(name).is_some_and(|present| present.spec.task.allowances() != needs);
+            if (has_data && is_new) || !nodes.iter().any(|node| needs.iter().all(|what| node.grants(*what))) {
                 needs.clear();
             }
             (spec.annotations.name == *name && !spec.task.containers.is_empty()).then_some(())?;
