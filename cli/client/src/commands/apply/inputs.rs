@@ -34,7 +34,7 @@ pub struct InputFlags {
     /// Include services of this profile; may be repeated, '*' for all
     #[arg(long)]
     profile: Vec<String>,
-    /// Change only this service and those that it depends on; may be repeated
+    /// Create or update only this service and those that it depends on; may be repeated
     #[arg(long)]
     pub(super) service: Vec<String>,
     /// Turn this relative path from a folder of a node into storage of the stack, with its content; may be repeated
@@ -144,7 +144,18 @@ impl InputFlags {
     /// The named files, or else those of the project in the current directory.
     fn all(&self) -> anyhow::Result<Vec<PathBuf>> {
         let given: Vec<PathBuf> = self.files.iter().chain(&self.file).cloned().collect();
-        if given.is_empty() { self.files_of_project(Path::new("."), &self.environment()) } else { Ok(given) }
+        let mut environment = self.environment();
+        match &given[..] {
+            [] => self.files_of_project(Path::new("."), &environment),
+            [directory] if !self.is_swarm && !compose_files(directory).is_empty() => {
+                if directory != Path::new(".") {
+                    environment.remove("COMPOSE_FILE");
+                }
+                let files = self.files_of_project(directory, &environment)?;
+                Ok(if files == compose_files(directory) { given } else { files })
+            }
+            _ => Ok(given),
+        }
     }
 
     fn environment(&self) -> BTreeMap<String, String> {

@@ -225,3 +225,9 @@ fn the_variables_of_compose_choose_the_files() {
         "COMPOSE_FILE names \"gone.yml\", which is not a file"
     );
 }
+
+#[test]
+fn a_named_directory_has_the_files_of_its_env() {
+    let (_outer, dir) = directory(&[("compose.yml", b""), ("prod.yml", b""), (".env", b"COMPOSE_FILE=prod.yml")]);
+    assert_eq!(given(&[&dir]).all().unwrap(), [dir.join("prod.yml")]);
+}
