@@ -42,6 +42,8 @@ pub enum Beside {
     Unrecorded(String),
     /// In volumes that end with the present tasks.
     Unnamed,
+    /// This path of a node, which the client lacks.
+    Folder(String),
     OtherStack,
     /// What a target has, and how to get it.
     Backups(String),
@@ -84,6 +86,9 @@ impl EmptyStart {
                 "{name} starts without what the present tasks have there, in volumes that end with them: save that with \
                  `skep cp` first"
             ),
+            Beside::Folder(place) => format!(
+                "{name} starts empty, but {place} has content: to keep that, apply while Compose's containers exist"
+            ),
             Beside::OtherStack => format!(
                 "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
                  external volume"
@@ -115,9 +120,12 @@ impl Project<'_> {
     /// Looks for the data that new storage may stand for. The members have their final specs.
     pub(super) fn find_data_left_behind(&mut self, wanted: &Wanted) {
         let all = Vec::from_iter(self.members.iter().flat_map(|member| Storage::of_service(&member.spec)));
-        let keys = BTreeSet::from_iter(all.iter().map(Storage::key));
-        let is_mounted = |old: &Storage| keys.contains(old.key()) || keys.iter().any(|key| overlap(key, old.key()));
-        let left = self.known.entries.iter().filter(|old| !is_mounted(old));
+        let writes = |member: &Member| {
+            let written = member.spec.mounts().filter(|mount| !mount.read_only);
+            Vec::from_iter(written.filter_map(|mount| Storage::of_mount(&member.spec, mount)))
+        };
+        let written = Vec::from_iter(self.members.iter().flat_map(writes));
+        let left = self.known.entries.iter().filter(|old| !is_among(old, &written));
         let left = Vec::from_iter(left.filter_map(|old| Some((old, self.place_of_data(old)?))));
         let in_use = self.existing.iter().flat_map(|service| Storage::of_service(&service.spec));
         let in_use = BTreeSet::from_iter(in_use.map(|storage| storage.key().to_owned()));
@@ -129,8 +137,9 @@ impl Project<'_> {
                 && (self.state.service_named(service).is_none()
                     || ownership("service", service, wanted, last) != Ownership::Foreign)
         };
-        let mut found = Vec::new();
+        let (mut found, mut paths) = (Vec::new(), BTreeSet::new());
         for member in self.members.iter().filter(|member| !member.may_start_empty()) {
+            let mounted = Vec::from_iter(Storage::of_service(&member.spec));
             for mount in member.spec.mounts() {
                 let Some(new) = Storage::of_mount(&member.spec, mount) else { continue };
                 let own = MountPoint::of(&member.spec, mount);
@@ -140,7 +149,14 @@ impl Project<'_> {
                 };
                 // A client on the node sees what both folders have.
                 let is_seen = |old: &Storage| self.checkout.node.is_some() && old.volume().or(new.volume()).is_none();
-                let earlier = left.iter().filter(|(old, _)| old.mounts.iter().any(is_own) && !is_seen(old));
+                // That a backup service still reads it does not help its writer.
+                let is_left = |old: &Storage| !is_among(old, if mount.read_only { &all } else { &mounted });
+                let present = member.present.as_ref().zip(member.present_mount(&mount.target));
+                let present = present.and_then(|(service, mount)| Storage::of_mount(&service.spec, mount));
+                let is_changed = !is_among(&new, present.as_slice());
+                let earlier = left
+                    .iter()
+                    .filter(|(old, _)| is_changed && old.mounts.iter().any(is_own) && is_left(old) && !is_seen(old));
                 let last = earlier.min_by_key(|(old, _)| old.is_replaced);
                 let renamed = last.map(|(old, place)| Beside::Renamed {
                     target: own.target.clone(),
@@ -148,7 +164,7 @@ impl Project<'_> {
                     place: place.clone(),
                 });
                 let beside = if self.is_new(member, mount, &new) {
-                    renamed.or_else(|| self.similar_volume(&new, &all))
+                    renamed.or_else(|| self.similar_volume(&new, &all)).or_else(|| self.same_folder(&new, &mut paths))
                 } else if last.is_some_and(|(old, _)| self.is_older(&new, old, &in_use)) {
                     renamed
                 } else {
@@ -158,6 +174,7 @@ impl Project<'_> {
             }
         }
         self.result.empty_starts.extend(found);
+        self.result.query.paths.extend(paths);
     }
 
     /// Whether this apply is the first to mount it, and nothing fills it.
@@ -178,12 +195,15 @@ impl Project<'_> {
         !is_filled && !exists && member.present_mount(&mount.target).is_none_or(|before| before.source != mount.source)
     }
 
-    /// Whether the stack has used `new` before, and stopped using it earlier than `old`.
+    /// Whether the stack has had `new` before, and has had `old` at the target since.
     fn is_older(&self, new: &Storage, old: &Storage, in_use: &BTreeSet<String>) -> bool {
         let known = self.known.entries.iter().find(|known| known.key() == new.key());
-        !in_use.contains(new.key())
-            && self.client_path(&new.name).kind != PathKind::File
-            && known.is_some_and(|known| known.is_replaced || in_use.contains(old.key()))
+        self.client_path(&new.name).kind != PathKind::File
+            && known.is_some_and(|known| {
+                known.is_replaced
+                    || in_use.contains(old.key())
+                    || !known.mounts.iter().any(|at| old.mounts.iter().any(|its| its.target == at.target))
+            })
     }
 
     /// `None` if it has none.
@@ -200,6 +220,19 @@ impl Project<'_> {
         (!is_unused).then(|| format!("the volume {name}"))
     }
 
+    /// Compose with a remote daemon writes to the client's path on the node. Adds that to the `asked` paths.
+    fn same_folder(&self, new: &Storage, asked: &mut BTreeSet<String>) -> Option<Beside> {
+        let own = self.checkout.paths.get(&new.name).filter(|own| own.kind == PathKind::Missing)?;
+        let StorageKind::Folder(_) = new.kind else { return None };
+        asked.insert(own.absolute.clone());
+        let (node, _) = self
+            .facts
+            .surveys
+            .iter()
+            .find(|(_, survey)| survey.paths.get(&own.absolute).is_some_and(|found| !found.is_empty))?;
+        Some(Beside::Folder(format!("{} on {}", own.absolute, self.node_names([node]))))
+    }
+
     /// A volume that is in no record of this stack, but whose name fits a new folder.
     fn similar_volume(&self, new: &Storage, all: &[Storage]) -> Option<Beside> {
         let StorageKind::Folder(own) = &new.kind else { return None };
@@ -213,4 +246,8 @@ impl Project<'_> {
         let is_unknown = |name: &&String| !all.iter().chain(&self.known.entries).any(|known| known.is_in(name));
         self.copies.keys().filter(is_inside).find(is_unknown).cloned().map(Beside::Unrecorded)
     }
+}
+
+fn is_among(one: &Storage, all: &[Storage]) -> bool {
+    all.iter().any(|other| overlap(one.key(), other.key()))
 }

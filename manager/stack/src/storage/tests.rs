@@ -535,8 +535,11 @@ fn a_return_to_storage_that_was_replaced_is_a_loss() {
     let (first, second) = (["db: volumes: ['a:/db']"], ["db: volumes: ['b:/db']"]);
     site.apply(&first, "a: , b: ").unwrap();
     site.put_volume("w2", "demo_a");
-    site.apply(&["db: volumes: ['a:/db', 'b:/copy']"], "a: , b: ").unwrap();
+    site.apply(&[second[0], "backup: volumes: ['a:/a:ro']"], "a: , b: ")
+        .expect_err("only another service reads the data");
+    site.apply(&["db: volumes: ['a:/old:ro', 'b:/db']"], "a: , b: ").unwrap();
     site.put_volume("w2", "demo_b");
+    assert!(site.apply(&first, "a: , b: ").unwrap_err().starts_with("/db was b and is now a"));
     site.apply(&second, "a: , b: ").unwrap();
     for _ in 0..2 {
         let loss = site.apply(&first, "a: , b: ").unwrap_err();
