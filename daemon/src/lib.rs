@@ -147,9 +147,9 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let repositories =
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
     let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
-    let handing_back = skep_stack::hand_back(of_tokens.clone(), stop.clone());
+    let takeovers = skep_stack::finish_takeovers(of_tokens.clone(), stop.clone());
     servers.spawn(erase(async move {
-        tokio::join!(following, handing_back);
+        tokio::join!(following, takeovers);
         Ok(())
     }));
     let addresses = (swarm.clone(), stop.clone());

@@ -35,7 +35,16 @@ impl NodeEngine {
                 is_active: is_live(plain.state.status) || plain.config.restart == ContainerRestart::Always,
                 is_running: is_live(plain.state.status),
                 image: plain.config.spec.image.clone(),
+                is_outdated: self.runner.images.get(&plain.config.spec.image).is_ok_and(|now| now.id != plain.image_id),
                 restart: plain.config.restart,
+                directory: plain
+                    .config
+                    .spec
+                    .labels
+                    .get("com.docker.compose.project.working_dir")
+                    .cloned()
+                    .unwrap_or_default(),
+                published: plain.ports.iter().filter_map(|port| Some((port.host_port?, port.container_port))).collect(),
                 written: plain.written().map(|(target, source)| (target.clone(), source)).collect(),
             };
             let writes = found.written.values().any(|source| written.iter().any(|asked| asked.overlaps(source)));

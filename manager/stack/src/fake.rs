@@ -214,10 +214,12 @@ impl ClusterState for Fake {
     }
     /// The last node that is allowed. The manager's tests cover the real choice.
     fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
-        let last = |group: &ServiceGroup| group.nodes.last().copied().or(self.nodes.last().map(|node| node.id));
-        let preferred =
-            |group: &ServiceGroup| group.preferred.filter(|node| group.nodes.is_empty() || group.nodes.contains(node));
-        groups.iter().filter_map(|group| preferred(group).or(last(group))).map(GroupFit::Node).collect()
+        let choose = |group: &ServiceGroup| {
+            let allowed = self.nodes.iter().filter(|node| group.nodes.is_empty() || group.nodes.contains(&node.id));
+            let suits = |node: &Node| group.services.iter().all(|spec| spec.task.placement.allows(node));
+            allowed.max_by_key(|node| (suits(node), Some(node.id) == group.preferred)).map(|node| node.id)
+        };
+        groups.iter().filter_map(choose).map(GroupFit::Node).collect()
     }
     fn services(&self) -> Vec<Arc<Service>> {
         self.services.values().cloned().collect()

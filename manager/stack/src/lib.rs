@@ -53,7 +53,7 @@ pub use skep_manifest::kube::known::StackContext;
 pub use skep_manifest::reader::is_stack_name;
 pub use stacks::Stacks;
 pub use storage::backups::empty_starts;
-pub use takeover::hand_back;
+pub use takeover::finish_takeovers;
 pub use unattended::Unattended;
 
 /// Largest request in bytes: 64 MiB of files, and secrets and configs in base64.

@@ -130,7 +130,7 @@ impl Stacks {
         {
             remarks.misdirected = release::ports::misdirected(backend, &*self.control.state(), &request.wanted).await;
         }
-        let limit = self.limit.clone();
+        let (limit, containers) = (self.limit.clone(), remarks.takeover.clone());
         shortfall.find_images(self.backend.as_ref(), &request, &*self.control.state()).await;
         let (Decision { mut answer, mut targets, release }, index) = self
             .compute(move |state| {
@@ -159,7 +159,7 @@ impl Stacks {
             answer.warnings.extend(self.pin(&mut targets).await);
         }
         if is_compose && let Some(backend) = &self.backend {
-            release::ports::record(backend, &*self.control.state(), &mut targets).await;
+            release::ports::record(backend, &*self.control.state(), &containers, &mut targets).await;
         }
         let recorded = self.compute(move |state| {
             kept_images::record(&mut targets, state);

@@ -1,6 +1,6 @@
 //! Takes a project over from `docker compose up`, and hands it back if the release fails.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +10,17 @@ use skep_backend::{ControlError, ControlPlane};
 use skep_operations::Backend;
 use skep_plan::Refusal;
 use skep_proto::model::document::Kind;
-use skep_proto::model::survey::{FoundContainer, StorageOrder};
-use skep_proto::model::{Document, NodeId};
+use skep_proto::model::stack::release::State;
+use skep_proto::model::survey::{FoundContainer, StorageOrder, SurveyQuery};
+use skep_proto::model::{Document, NodeId, Timestamp};
 use tokio_util::sync::CancellationToken;
 
+use crate::release::StoredRelease;
 use crate::release::undo::{self, Earlier, Replaced};
 
 const POLL: Duration = Duration::from_secs(2);
+/// Longer than the usual grace period: some programs take a second signal for an order to abort.
+const STOP_AGAIN: Duration = Duration::from_secs(15);
 /// A silent node must not keep the containers of the others from starting.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -42,6 +46,19 @@ impl Takeover {
         })
     }
 
+    /// The published ports on which the containers accept connections.
+    pub async fn listening(&self, backend: &Backend) -> BTreeSet<u16> {
+        let all = || self.0.values().flatten();
+        let query = SurveyQuery { listening: all().map(|found| found.id.clone()).collect(), ..SurveyQuery::default() };
+        let surveys = backend.survey(self.0.keys().copied().collect(), &query).await;
+        let open = BTreeMap::from_iter(surveys.into_values().flat_map(|survey| survey.listening));
+        let ports = all().flat_map(|found| found.published.iter().map(|ports| (open.get(&found.id), ports)));
+        ports
+            .filter(|(open, (_, own))| open.is_some_and(|open| open.contains(own)))
+            .map(|(_, (port, _))| *port)
+            .collect()
+    }
+
     /// Returns warnings.
     pub async fn run(self, backend: Option<Backend>) -> Vec<String> {
         let Some(backend) = &backend else { return Vec::new() };
@@ -55,38 +72,66 @@ impl Takeover {
     }
 }
 
-/// The part of an undo that the leader's planner cannot do, since plain containers are not in the store. The undo's
-/// apply stays open meanwhile, so no other apply starts a writer beside them.
-pub async fn hand_back(backend: Backend, stop: CancellationToken) {
+/// The part of a release that the leader's planner cannot do, since plain containers are not in the store. It repeats a
+/// stop, whose manager may have died, and starts the containers again in an undo. The undo's apply stays open meanwhile, so
+/// no other apply starts a writer beside them.
+pub async fn finish_takeovers(backend: Backend, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
         if let Ok(control) = backend.control()
-            && !due(&*control.state()).is_empty()
+            && !due(&*control.state(), (backend.clock)()).is_empty()
             && backend.leads().await
-            && let Some(Err(error)) = stop.run_until_cancelled(start(&backend, &*control)).await
+            && let Some(Err(error)) = stop.run_until_cancelled(send(&backend, &*control)).await
         {
-            tracing::warn!(error = skep_proto::chain(&error), "cannot hand a project back to Compose");
+            tracing::warn!(error = skep_proto::chain(&error), "cannot finish a takeover from Compose");
         }
     }
 }
 
-async fn start(backend: &Backend, control: &dyn ControlPlane) -> Result<(), ControlError> {
-    let start = |(document, Replaced { name, earlier }): (Arc<Document>, Replaced)| async move {
-        let Earlier::Container { node, found } = earlier else { return Ok(()) };
-        let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
-        let error = match tokio::time::timeout(ORDER_TIMEOUT, backend.remote.order_storage(node, &order)).await {
-            Ok(Ok(())) => return control.remove_document(document.id, document.meta.version).await,
-            Ok(Err(error)) => skep_proto::chain(&error),
-            Err(elapsed) => elapsed.to_string(),
-        };
-        tracing::warn!(container.name = name, error, "cannot start a container of Compose again");
-        Ok(())
-    };
-    let due = due(&*control.current_state().await?);
-    join_all(due.into_iter().map(start)).await.into_iter().collect()
+pub struct Order {
+    node: NodeId,
+    order: StorageOrder,
+    /// Removed when the order is carried out.
+    pub consumes: Option<Arc<Document>>,
 }
 
-pub fn due(state: &dyn ClusterState) -> Vec<(Arc<Document>, Replaced)> {
-    let mut stacks = state.documents(&Kind::Undo.prefix());
+async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), ControlError> {
+    let send = |Order { node, order, consumes }: Order| async move {
+        let sent = tokio::time::timeout(ORDER_TIMEOUT, backend.remote.order_storage(node, &order)).await;
+        let error = match (sent, consumes) {
+            (Ok(Ok(())), Some(document)) => return control.remove_document(document.id, document.meta.version).await,
+            (Ok(Ok(())), None) => return Ok(()),
+            (Ok(Err(error)), _) => skep_proto::chain(&error),
+            (Err(elapsed), _) => elapsed.to_string(),
+        };
+        tracing::warn!(node.id = %node, error, "cannot stop or start a container of Compose");
+        Ok(())
+    };
+    let due = due(&*control.current_state().await?, (backend.clock)());
+    join_all(due.into_iter().map(send)).await.into_iter().collect()
+}
+
+pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
+    let (mut stacks, mut orders) = (state.documents(&Kind::Undo.prefix()), Vec::new());
     stacks.dedup_by(|a, b| a.namespace() == b.namespace());
-    stacks.iter().flat_map(|document| undo::due_containers(state, document.namespace())).collect()
+    let is_late = |one: &StoredRelease| {
+        one.release.state == State::Running
+            && one.release.written.is_some_and(|written| now >= written.at.after(STOP_AGAIN))
+    };
+    for stack in stacks.iter().map(|document| document.namespace()) {
+        let late = StoredRelease::all(state, stack).into_iter().filter(is_late);
+        for (_, Replaced { earlier, .. }) in late.flat_map(|one| Replaced::all(state, &one)) {
+            let Earlier::Container { node, found } = earlier else { continue };
+            orders.push(Order {
+                node,
+                order: StorageOrder { stop: vec![found.id], ..StorageOrder::default() },
+                consumes: None,
+            });
+        }
+        for (document, Replaced { earlier, .. }) in undo::due_containers(state, stack) {
+            let Earlier::Container { node, found } = earlier else { continue };
+            let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
+            orders.push(Order { node, order, consumes: Some(document) });
+        }
+    }
+    orders
 }

@@ -67,7 +67,13 @@ pub struct FoundContainer {
     pub is_active: bool,
     pub is_running: bool,
     pub image: String,
+    /// That name stands for another image by now, as after a build.
+    pub is_outdated: bool,
     pub restart: ContainerRestart,
+    /// Of its Compose project.
+    pub directory: String,
+    /// Its published ports, by their numbers on the node.
+    pub published: BTreeMap<u16, u16>,
     /// What it writes to, by target.
     pub written: BTreeMap<String, MountSource>,
 }
@@ -76,7 +82,7 @@ pub struct FoundContainer {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct StorageOrder {
-    /// Ids of plain containers that stop, and lose their restart policy.
+    /// Ids of plain containers that stop, and stay so after a boot.
     pub stop: Vec<String>,
     /// Those that start again, with their restart policy.
     pub start: BTreeMap<String, ContainerRestart>,

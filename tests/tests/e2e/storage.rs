@@ -77,7 +77,7 @@ fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
     assert!(verdict.contains("handed back to Compose: shop-web-1"), "{verdict}");
     assert_eq!(of_compose().trim(), "running,always");
     let plan = apply(&lab, COMPOSE, "1").unwrap();
-    assert_eq!((of_compose().trim(), &*node_of(&lab, "web")), ("exited,no", "m1"), "{plan}");
+    assert_eq!((of_compose().trim(), &*node_of(&lab, "web")), ("exited,unless-stopped", "m1"), "{plan}");
     let refusal = lab.docker("m1", "start shop-web-1").unwrap_err().to_string();
     assert!(refusal.contains("would write to the volume shop_media beside the task"), "{refusal}");
     lab.docker("m1", "rm shop-web-1").unwrap();

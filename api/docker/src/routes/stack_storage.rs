@@ -54,9 +54,9 @@ async fn remove(
 async fn on_node(State(local): State<Local>, AnyJson(order): AnyJson<StorageOrder>) -> Result<Json<()>, ApiError> {
     let engine = &local.engine;
     let stop = |id: String| async move {
-        engine
-            .update(&id, ContainerUpdate { restart: Some(ContainerRestart::No), ..ContainerUpdate::default() })
-            .await?;
+        if engine.container(&id).await?.config.restart == ContainerRestart::Always {
+            engine.update(&id, with_policy(ContainerRestart::UnlessStopped)).await?;
+        }
         engine.stop(&id, None, None).await
     };
     for stopped in join_all(order.stop.into_iter().map(stop)).await {
@@ -65,11 +65,16 @@ async fn on_node(State(local): State<Local>, AnyJson(order): AnyJson<StorageOrde
         }
     }
     for (id, restart) in order.start {
-        engine.update(&id, ContainerUpdate { restart: Some(restart), ..ContainerUpdate::default() }).await?;
+        // A 404 would mean that this node lacks the route.
+        engine.update(&id, with_policy(restart)).await.map_err(|error| ApiError::conflict(error.to_string()))?;
         engine.start(&id).await?;
     }
     for volume in &order.remove {
         engine.remove_volume(volume, true).await?;
     }
     Ok(Json(()))
+}
+
+fn with_policy(restart: ContainerRestart) -> ContainerUpdate {
+    ContainerUpdate { restart: Some(restart), ..ContainerUpdate::default() }
 }

@@ -12,9 +12,10 @@ use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState, route};
 
 use crate::record::{Object, Target};
+use crate::takeover::Takeover;
 
 /// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes.
-pub async fn record(backend: &Backend, state: &dyn ClusterState, targets: &mut [Target]) {
+pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Takeover, targets: &mut [Target]) {
     if !state.managers_support(Feature::Stacks) {
         return;
     }
@@ -32,8 +33,13 @@ pub async fn record(backend: &Backend, state: &dyn ClusterState, targets: &mut [
     }
     let before = Vec::from_iter(updates.iter().flat_map(|(before, _)| before).map(|old| old.id));
     let open = listening(backend, state, before).await;
+    let of_compose = takeover.listening(backend).await;
     for (before, spec) in updates {
-        let ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
+        let mut ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
+        let accepted = |port: &&PortConfig| {
+            port.protocol == Protocol::Tcp && port.published.is_some_and(|own| of_compose.contains(&own))
+        };
+        ports.extend(spec.ports().filter(accepted).map(|port| port.target));
         if let Some(update) = &mut spec.update {
             update.awaited_ports = ports.into_iter().collect();
         }

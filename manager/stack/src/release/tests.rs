@@ -200,7 +200,8 @@ fn failed_takeover(services: &str) -> Fake {
     let container = FoundContainer { name, service, image, is_running: true, ..FoundContainer::default() };
     fake.takeover.0.insert(NodeId(1), vec![container]);
     apply(&mut fake, services);
-    assert!(crate::takeover::due(&fake).is_empty());
+    let stops = |seconds| crate::takeover::due(&fake, fake.now.after(Duration::from_secs(seconds))).len();
+    assert_eq!([0, 20].map(stops), [0, 1], "the leader repeats the stop");
     pass(&mut fake, 100);
     fake
 }
@@ -212,9 +213,9 @@ fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
     let mut silent = fake.clone();
     pass(&mut silent, 200);
     assert_eq!(failure(&silent).undo.error.unwrap(), "demo-db-1 did not start: run `docker compose up`");
-    assert!(crate::takeover::due(&silent).is_empty());
+    assert!(crate::takeover::due(&silent, silent.now).is_empty());
 
-    let (document, _) = crate::takeover::due(&fake).remove(0);
+    let document = crate::takeover::due(&fake, fake.now).remove(0).consumes.unwrap();
     fake.documents.remove(&document.path);
     pass(&mut fake, 1);
     assert_eq!(states(&fake), ["failed, undone"]);

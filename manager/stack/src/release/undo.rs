@@ -55,7 +55,7 @@ impl Stored for Replaced {
 }
 
 impl Replaced {
-    pub(super) fn all(state: &dyn ClusterState, of: &StoredRelease) -> Vec<(Arc<Document>, Self)> {
+    pub(crate) fn all(state: &dyn ClusterState, of: &StoredRelease) -> Vec<(Arc<Document>, Self)> {
         let documents = state.documents(&Kind::Undo.path(of.stack(), &format!("{}.", of.release.number)));
         documents.into_iter().filter_map(|document| document.read().ok().map(|one| (document, one))).collect()
     }
@@ -122,7 +122,7 @@ pub(super) fn advance(
     let failed = |undo: Undo| Some(one.with_state(State::Failed(Failure { undo, ..failure.clone() })));
     let apply = applies.iter().find(|apply| apply.record.undoes == Some(number));
     if let Some(error) = apply.and_then(|apply| apply.record.failures.first()) {
-        return failed(Undo { error: Some(error.clone()), ..undo.clone() });
+        return failed(Undo { error: Some(error.clone()), restarted: Default::default(), ..undo.clone() });
     }
     if undo.apply.is_none() && !undo.is_empty() {
         if is_superseded || apply.is_some() {
@@ -181,7 +181,7 @@ pub fn steps(state: &dyn ClusterState, apply: &Apply) -> Vec<Action> {
     Replaced::all(state, &one).into_iter().filter_map(action).collect()
 }
 
-/// Whether an apply without further [`steps`] waits for [`crate::hand_back`].
+/// Whether an apply without further [`steps`] waits for [`crate::finish_takeovers`].
 ///
 /// # Errors
 /// When it has waited too long.

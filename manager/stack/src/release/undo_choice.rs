@@ -104,13 +104,16 @@ fn keep_together(undo: &mut Undo, state: &dyn ClusterState, earlier: &BTreeMap<&
     }
 }
 
-/// Whether the service has the name and the image that the container of Compose had.
+/// Whether the service has the image that the container of Compose had, and its name or its storage.
 fn is_same_program(container: &FoundContainer, stack: &str, spec: &ServiceSpec) -> bool {
     let version = |image: &str| {
         let image: Reference = image.parse().ok()?;
         Some((image.name(), image.tag().unwrap_or("latest").to_owned()))
     };
-    container.service.as_ref().is_some_and(|service| spec.annotations.name == format!("{stack}_{service}"))
+    let has_name =
+        container.service.as_ref().is_some_and(|service| spec.annotations.name == format!("{stack}_{service}"));
+    (has_name || container.written.values().any(|source| spec.task.writes_to(source)))
+        && !container.is_outdated
         && spec.task.images().next().and_then(version) == version(&container.image)
 }
 

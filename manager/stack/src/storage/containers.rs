@@ -9,9 +9,10 @@ use skep_proto::model::service_storage::{RelativeMount, is_spread};
 use skep_proto::model::stack::storage::{MountPoint, Origin, Storage, StorageKind};
 use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{NodeId, TaskState};
+use skep_proto::reference::Reference;
 
 use super::empty_start::Beside;
-use super::{Member, Project};
+use super::{Member, Project, below, overlap};
 
 impl<'a> Project<'a> {
     fn containers(&self) -> impl Iterator<Item = (NodeId, &'a FoundContainer)> + use<'a> {
@@ -26,6 +27,7 @@ impl<'a> Project<'a> {
     /// What those containers write to stays where it is, wherever the client is.
     pub(super) fn adopt_storage(&mut self) {
         for (node, container) in self.containers() {
+            self.adopt_folders(node, container);
             let successor = self.successor(container).map(|position| &mut self.members[position]);
             let Some(member) = successor.filter(|member| member.present.is_none()) else { continue };
             // Placement finds a volume by itself only once its node has reported it.
@@ -56,29 +58,76 @@ impl<'a> Project<'a> {
         }
     }
 
+    /// By their paths in the project, since services and targets may have other names by now.
+    fn adopt_folders(&mut self, node: NodeId, container: &FoundContainer) {
+        if container.service.is_none() || container.directory.is_empty() {
+            return;
+        }
+        for source in container.written.values() {
+            let MountSource::Path(path) = source else { continue };
+            let Some(name) = below(&container.directory, path).map(|rest| format!(".{rest}")) else { continue };
+            let mut mounts = BTreeSet::new();
+            for member in self.members.iter().filter(|member| member.present.is_none()) {
+                let has_it = |mount: &&Mount| member.relative.get(&mount.target).is_some_and(|own| overlap(own, &name));
+                mounts.extend(member.spec.mounts().filter(has_it).map(|mount| MountPoint::of(&member.spec, mount)));
+            }
+            if !mounts.is_empty() && self.known.entries.iter().all(|known| known.name != name) {
+                let kind = StorageKind::NodePath { path: path.clone(), node: Some(node) };
+                self.known.entries.push(Storage { name, kind, origin: Origin::External, mounts, is_replaced: false });
+            }
+        }
+    }
+
     /// The members have their final specs.
-    pub(super) fn take_over_containers(&mut self) {
+    pub(super) fn take_over_containers(&mut self, force: bool) {
         // An apply that starts no new writer need not wait for every node.
         if !self.members.iter().any(|member| self.is_starting(member)) {
             return;
         }
+        let ports = BTreeSet::from_iter(
+            self.members.iter().flat_map(|member| member.spec.ports()).filter_map(|port| port.published),
+        );
         let written = BTreeSet::from_iter(self.members.iter().flat_map(|member| member.spec.task.written()));
         for (node, container) in self.containers() {
             let successor = self.successor(container);
-            successor.into_iter().for_each(|member| self.check_volumes_of(container, member));
+            let alike = self.members.iter().position(|member| is_alike(member, container));
+            if let (Some(member), Some(_)) = (successor.or(alike), &container.service) {
+                self.check_volumes_of(container, member);
+            }
             if !container.is_active {
                 continue;
             }
             let who = format!("the container {} on {}", container.name, self.node_names([&node]));
             let shared = container.written.values().find(|source| written.iter().any(|own| own.overlaps(source)));
-            if successor.is_some() || (container.service.is_some() && shared.is_some()) {
-                self.result.notes.push(format!("{who} is Compose's, and is stopped: remove it once the stack runs"));
-                self.result.takeover.0.entry(node).or_default().push(container.clone());
-            } else if let Some(source) = shared {
-                self.result.warnings.push(format!("{who} writes to {source} too, and keeps running"));
+            let is_in_the_way = shared.is_some() || container.published.keys().any(|port| ports.contains(port));
+            match (&container.service, shared, alike) {
+                (Some(_), ..) if successor.is_some() || is_in_the_way => {
+                    self.result.notes.push(format!("{who} is Compose's, and is stopped: remove it once the stack runs"));
+                    self.result.takeover.0.entry(node).or_default().push(container.clone());
+                    self.check_place(node, container);
+                }
+                (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot reach the stack's services by their names")),
+                (None, Some(source), Some(member)) if !force => self.refuse(member, format!(
+                    "{who} runs the same image on {source}: stop it, or give its project's name with --stack; --force runs both"
+                )),
+                (None, Some(source), _) => self.result.warnings.push(format!("{who} writes to {source} too, and keeps running")),
+                (None, None, _) => {}
             }
         }
         (self.result.query.project, self.result.query.written) = (self.stack.to_owned(), written);
+    }
+
+    /// A volume cannot move while a container has it, so the successor would wait with the site down.
+    fn check_place(&mut self, node: NodeId, container: &FoundContainer) {
+        for source in container.written.values().filter(|source| matches!(source, MountSource::Volume(..))) {
+            let leaves = |member: &Member| {
+                member.spec.task.writes_to(source) && member.storage.home.is_some_and(|home| home != node)
+            };
+            if let Some(member) = self.members.iter().position(leaves) {
+                let (name, node) = (&container.name, self.node_names([&node]));
+                self.refuse(member, format!("{source} cannot leave {node} while the container {name} has it: let its services run there first"));
+            }
+        }
     }
 
     /// Whether it is new, gets other storage, or has a task that may be waiting for a container.
@@ -107,4 +156,13 @@ impl<'a> Project<'a> {
             }
         }
     }
+}
+
+/// Whether a new service has the container's image, and storage at one of its targets.
+fn is_alike(member: &Member, container: &FoundContainer) -> bool {
+    let Ok(image) = container.image.parse::<Reference>() else { return false };
+    let mut points =
+        member.spec.mounts().filter(|mount| !mount.read_only).map(|mount| MountPoint::of(&member.spec, mount));
+    member.present.is_none()
+        && points.any(|at| at.image == image.familiar_name() && container.written.contains_key(&at.target))
 }

@@ -78,6 +78,17 @@ impl Resolver<'_> {
         }
         let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
         let unread = Vec::from_iter(unread.map(|(service, _)| service.clone()));
+        if !remarks.takeover.0.is_empty() && !request.how.force {
+            let is_built =
+                |name: &&String| request.wanted.services[*name].task.images().any(|image| request.is_unbuilt(image));
+            remarks.refusals.extend(unread.iter().filter(|name| !is_built(name)).map(|name| Refusal {
+                about: name.clone(),
+                message: format!(
+                    "the image of {name} cannot be found, so Compose's containers are not stopped for it: build or pull it, \
+                     or add --with-registry-auth or --force"
+                ),
+            }));
+        }
         if self.backend.is_some() && !unread.is_empty() && !request.dry_run {
             remarks.warnings.push(format!(
                 "the image of {} cannot be read here, so a new VOLUME of it starts empty with each task: name that in the \

@@ -93,7 +93,7 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: Ho
         let needs_record = member.record().is_some() || member.storage != ServiceStorage::default();
         member.spec.storage = needs_record.then(|| Box::new(member.storage.clone()));
     }
-    project.take_over_containers();
+    project.take_over_containers(how.force);
     project.find_data_left_behind(wanted);
     let services = project.members.into_iter().map(|member| (member.name().to_owned(), member.spec)).collect();
     Resolved { services, ..project.result }

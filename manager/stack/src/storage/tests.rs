@@ -587,3 +587,40 @@ fn new_data_and_the_hosts_network_go_where_the_stack_has_data() {
     }
     assert_eq!(site.changes, 0);
 }
+
+/// A site where w1 runs a container of the image `x` with this storage at `/db`.
+fn beside_container(service: Option<&str>, source: MountSource) -> Site {
+    let mut site = Site::new();
+    site.facts.surveys.get_mut(&id("w1")).unwrap().containers.push(FoundContainer {
+        name: "old".into(),
+        service: service.map(str::to_owned),
+        image: "x".into(),
+        directory: "/opt/demo".into(),
+        is_active: true,
+        written: [("/db".into(), source)].into(),
+        ..FoundContainer::default()
+    });
+    site
+}
+
+#[test]
+fn a_takeover_finds_the_folder_of_a_renamed_service() {
+    let mut site = beside_container(Some("db"), MountSource::Path("/opt/demo/data".into()));
+    site.apply(&["pg: volumes: ['./data:/pg']"], "").unwrap();
+    assert_eq!((site.mounts("pg"), site.nodes("pg")), (vec!["/pg=/opt/demo/data".to_owned()], vec![id("w1")]));
+    assert!(site.notes.last().unwrap().contains("is Compose's, and is stopped"), "{:?}", site.notes);
+}
+
+#[test]
+fn a_takeover_is_refused_if_it_would_wait_or_run_a_second_database() {
+    let elsewhere = "db: volumes: ['v:/db'], deploy: {placement: {constraints: [node.hostname==w2]}}";
+    for (service, line, expected) in [
+        (Some("db"), elsewhere, "the volume demo_v cannot leave node w1"),
+        (None, "db: volumes: ['v:/db']", "the container old on node w1 runs the same image"),
+    ] {
+        let mut site = beside_container(service, MountSource::Volume("demo_v".into(), String::new()));
+        site.put_volume("w1", "demo_v");
+        let refusal = site.apply(&[line], "v: ").unwrap_err();
+        assert!(refusal.starts_with(expected), "{refusal}");
+    }
+}
