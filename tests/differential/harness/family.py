@@ -47,17 +47,24 @@ class Family:
             yield "$ " + script.replace("\n", "\n> ") + (f" # {repeats + 1}" if repeats else "")
 
     def read(self, engine: str) -> Answers:
-        """The recorded answers by heading, each as a list of lines."""
-        path = self._answers(engine)
-        entries = re.findall(r"^(\$ .*(?:\n> .*)*)\n((?:\|.*\n)*)", path.read_text() if path.exists() else "", re.M)
-        return {heading: [line[2:] for line in answer.splitlines()] for heading, answer in entries}
+        return read_answers(self._answers(engine))
 
     def write(self, engine: str, answers: Answers) -> None:
-        entries = ([heading, *(f"| {line}".rstrip() for line in lines), ""] for heading, lines in answers.items())
-        if answers:
-            self._answers(engine).write_text("\n".join("\n".join(entry) for entry in entries))
-        else:
-            self._answers(engine).unlink(missing_ok=True)
+        write_answers(self._answers(engine), answers)
 
     def _answers(self, engine: str) -> Path:
         return HOME / "answers" / f"{self.name}.{engine}"
+
+
+def read_answers(path: Path) -> Answers:
+    """The recorded answers by heading, each as a list of lines."""
+    entries = re.findall(r"^(\$ .*(?:\n> .*)*)\n((?:\|.*\n)*)", path.read_text() if path.exists() else "", re.M)
+    return {heading: [line[2:] for line in answer.splitlines()] for heading, answer in entries}
+
+
+def write_answers(path: Path, answers: Answers) -> None:
+    entries = ([heading, *(f"| {line}".rstrip() for line in lines), ""] for heading, lines in answers.items())
+    if answers:
+        path.write_text("\n".join("\n".join(entry) for entry in entries))
+    else:
+        path.unlink(missing_ok=True)

@@ -58,11 +58,11 @@ def may_differ(answer: Lines, docker: Lines, is_marked: bool) -> bool:
 def faults_of_table(page: str, marks: set[str]) -> list[str]:
     r"""Each mark has a row in the manual, and each row a marked scenario.
 
-    >>> faults_of_table("## What differs\n| `wording` |\n| `a` |\n| `b` |\n## Next\n| `d` |", {"b", "c"})
+    >>> faults_of_table("## What differs\n| `a` |\n| `b` |\n## Next\n| `d` |", {"b", "c"})
     ['no scenario shows the difference a', 'the table has no row c']
     """
     section = page.split("## What differs\n")[1].split("\n## ")[0]
-    rows, marks = set(re.findall(r"^\| `([a-z0-9-]+)` \|", section, re.M)), marks | {WORDING}
+    rows = set(re.findall(r"^\| `([a-z0-9-]+)` \|", section, re.M))
     unused = [f"no scenario shows the difference {row}" for row in sorted(rows - marks)]
     return unused + [f"the table has no row {mark}" for mark in sorted(marks - rows)]
 

@@ -5,23 +5,15 @@ import doctest
 import json
 import os
 import signal
-import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
+import hosts
 import judge
 from family import HOME, Answers, Family, Scenario
 
 MANUAL = "docs/replace-docker.md"
-# What scenarios and engines see of the caller's environment.
-PASSED = ["PATH", "SKEP", "SKEP_SHIM", "BUSYBOX", "COMPOSE", "DOCKER_ENGINE", "DOCKER_TOOLS"]
-PASSED += ["SCENARIO_CLI", "SCENARIO_PROGRAMS", "SCENARIO_RUNC"]
-
-
-class HostFailed(Exception):
-    pass
 
 
 def main() -> int:
@@ -39,6 +31,7 @@ def main() -> int:
     chosen = [families[name] for name in names if given.without not in families[name].options]
 
     marks = {mark for family in families.values() for scenario in family.scenarios for mark in scenario.differs}
+    marks.add(judge.WORDING)
     faults = [f"{MANUAL}: {fault}" for fault in judge.faults_of_table((HOME / "../.." / MANUAL).read_text(), marks)]
     faults += ["judge.py fails its examples"] if doctest.testmod(judge).failed else []
     with ThreadPoolExecutor(int(os.environ.get("JOBS", 2 * (os.cpu_count() or 1)))) as pool:
@@ -73,7 +66,7 @@ def check(family: Family, mode: str | None) -> Iterator[str]:
                     fault = judge.fault_of_skep(*both, accepted.get(heading), bool(scenario.differs))
                 if fault:
                     yield f"{heading}\n{family.name}:{scenario.line}, on {engine}, {fault}"
-    except HostFailed as error:
+    except hosts.HostFailed as error:
         yield f"{family.name}: {error}"
 
 
@@ -86,14 +79,8 @@ def intended(answers: Answers, docker: Answers, scenarios: dict[str, Scenario]) 
 
 def ask(family: Family, engine: str) -> Answers:
     """An engine's answers by heading."""
-    env = {name: os.environ[name] for name in PASSED if name in os.environ}
-    with tempfile.TemporaryDirectory(prefix="skep-diff-", dir=os.environ.get("TMPDIR", "/var/tmp")) as work:
-        env.update(HOME=work, LC_ALL="C", TZ="UTC", FILES=str(HOME / "files"), OPTIONS=" ".join(family.options))
-        command = [f"{HOME}/harness/host", engine, sys.executable, "-B", f"{HOME}/harness/play.py", family.name]
-        ended = subprocess.run(command, cwd=work, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    if ended.returncode:
-        raise HostFailed(f"the host with {engine} failed:\n{ended.stderr}")
-    return dict(zip(family.headings(), json.loads(ended.stdout), strict=True))
+    printed = hosts.run(engine, family.options, ["play", family.name])
+    return dict(zip(family.headings(), json.loads(printed), strict=True))
 
 
 # Running families end and clean up; the others do not begin.
