@@ -193,3 +193,9 @@ find_scenario_programs() {
   debian_program jq usr/bin/jq && unpack "$cache/debian/runc" runc && unpack_beyond "$SCENARIO_PROGRAMS" /dev/null "${packages[@]}" ||
     fail "the tests need these packages, which cannot be downloaded: jq runc ${packages[*]}"
 }
+
+# The Docker that supplies the expected answers.
+find_scenario_engine() {
+  export DOCKER_TOOLS=$cache/debian/beside-docker
+  find_newest_docker_engine && unpack "$DOCKER_TOOLS" tini iptables
+}

@@ -1,5 +1,5 @@
 # The images of the scenarios. Part of `host`.
-# shellcheck shell=bash disable=SC2154 # `host` sets `home`
+# shellcheck shell=bash disable=SC2154 # `host` sets `home` and `work`
 
 # Busybox, with the files of box/.
 import_box() {
@@ -16,7 +16,17 @@ import_box() {
   tar -C box --sort=name -c . | docker import --change 'CMD ["sh"]' --change 'LABEL part=box' - box
 }
 
-# Debian's programs (find_scenario_programs) on top of that, with the files of debian/ in place of an installation.
+# The service of random days on top of that, on every node.
+import_stand_in() {
+  local socket
+  install "$home/harness/days/stand-in" box/bin
+  tar -C box -c . | docker import --change 'LABEL keep=1' - stand-in
+  for socket in "$work"/lab/w*/docker.sock; do
+    [ ! -e "$socket" ] || docker save stand-in | docker -H "unix://$socket" load
+  done
+}
+
+# Debian's programs (find_scenario_programs) on top of box, with the files of debian/ in place of an installation.
 import_debian() {
   cp -r --no-preserve=mode "$home/debian" debian
   mkdir -p debian/{run/sshd,var/log}
