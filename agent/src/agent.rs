@@ -146,6 +146,16 @@ impl Agent {
     /// after `patience` are removed by the next agent on this node, whose managers do not assign them. The caller then
     /// removes the file of the local state.
     pub async fn leave(self, patience: Duration) {
+        self.withdraw(patience, false).await;
+    }
+
+    /// As [`Self::leave`] for a machine that shuts down. Tasks that restart in place stay, and the caller stops their
+    /// containers.
+    pub async fn suspend(self, patience: Duration) {
+        self.withdraw(patience, true).await;
+    }
+
+    async fn withdraw(self, patience: Duration, returns: bool) {
         self.leaving.send_replace(true);
         let mut status = self.status.clone();
         let reported = async {
@@ -153,7 +163,8 @@ impl Agent {
             drop(status.wait_for(|status| status.left || status.manager.is_none()).await);
         };
         let removed = async {
-            if let Err(error) = self.desired.abandon().await {
+            let stored = if returns { self.desired.suspend().await } else { self.desired.abandon().await };
+            if let Err(error) = stored {
                 warn!(error = %skep_proto::chain(&error), "cannot write that the node leaves the cluster");
             }
             self.desired.emptied().await;

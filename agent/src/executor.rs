@@ -70,7 +70,7 @@ pub enum Containers {
     /// They exist and were never started.
     Created,
     Running(Running),
-    /// They ran or could not be started, and are never started again.
+    /// They ran or could not be started, and are started again only with an [`Exit::cause`].
     Ended(Exit),
 }
 
@@ -90,7 +90,7 @@ pub struct Running {
     pub unready: bool,
     /// Some containers start later. This process must have prepared the task by then.
     pub unfinished: bool,
-    /// Only for a pod with details.
+    /// Only for a pod with details, or a task that restarts in place.
     pub pod: Option<PodStatus>,
 }
 
@@ -123,8 +123,23 @@ pub struct Exit {
     pub is_out_of_memory: bool,
     /// It was stopped for a cause outside of the task, so that it has neither completed nor failed.
     pub is_interrupted: bool,
-    /// Only for a pod with details.
+    /// `None` unless the container can be restarted in place.
+    pub cause: Option<Cause>,
+    /// As [`Running::pod`].
     pub pod: Option<PodStatus>,
+}
+
+/// Why the container of a task that restarts in place does not run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// Its program has ended.
+    Exited,
+    /// Its machine went down.
+    Reboot,
+    /// A client has stopped it.
+    Stopped,
+    /// A client waits for its start.
+    StartRequested,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -193,6 +208,17 @@ pub trait Executor: Send + Sync + 'static {
     /// # Cancel safety
     /// Safe.
     async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError>;
+
+    /// Starts the container of a prepared task again, with its files.
+    async fn restart(&self, unit: &TaskUnit) -> Result<(), ExecutorError>;
+
+    /// Resolves when a client has changed the cause of an end, or has removed the container.
+    ///
+    /// # Cancel safety
+    /// Safe.
+    async fn wait_for_request(&self, _unit: &TaskUnit, _seen: Cause) {
+        std::future::pending().await
+    }
 
     /// Whether the task accepts connections on a port of the address that routes lead to.
     ///

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skep_backend::engine::{Created, EngineError, WaitCondition, WaitHandle};
-use skep_engine::containers::{self as engine, ContainerError};
+use skep_engine::containers::{self as engine, ContainerError, Intent};
 use skep_engine::images::PullPolicy;
 use skep_engine::runtime::apparmor;
 use skep_io::task::boxed;
@@ -14,6 +14,10 @@ use super::networks::plan;
 use super::{NodeEngine, errors, links, root_binds};
 use skep_runner::network::SandboxRequest;
 use skep_runner::{Connection, Owner, RunError, Start, is_live};
+
+const SIGKILL: i32 = 9;
+/// How long a client waits until a task has started its container.
+const TASK_START: Duration = Duration::from_secs(30);
 
 impl NodeEngine {
     pub(super) fn find(&self, reference: &str) -> Result<ContainerId, EngineError> {
@@ -100,6 +104,9 @@ impl NodeEngine {
 
     #[boxed]
     pub(super) async fn start(&self, id: ContainerId) -> Result<bool, EngineError> {
+        if self.runner.containers.intent(id).is_some() && !is_live(self.inspect(id)?.state.status) {
+            return self.start_by_task(id).await.map(|()| true);
+        }
         let started = self.connect_and_start(id).await;
         match started {
             Ok(true) => self.follow_links(id).await,
@@ -107,6 +114,26 @@ impl NodeEngine {
             Err(_) => self.release_unused(id).await,
         }
         started
+    }
+
+    async fn start_by_task(&self, id: ContainerId) -> Result<(), EngineError> {
+        let (containers, before) = (&self.runner.containers, self.inspect(id)?.state.started_at);
+        self.ask_task(id, Intent::Start);
+        let done = containers.wait_for_intent(id, |intent| intent != Some(Intent::Start));
+        let is_late = tokio::time::timeout(TASK_START, done).await.is_err();
+        let Container { state, config, .. } = self.inspect(id)?;
+        let why = match state.error.as_str() {
+            _ if state.started_at != before || is_live(state.status) => return Ok(()),
+            _ if is_late => "it starts when its task has what it waits for, such as secrets from a manager",
+            "" => "it was stopped meanwhile, or its task has ended",
+            error => error,
+        };
+        Err(EngineError::Conflict(format!("container {} has not started: {why}", config.name)))
+    }
+
+    /// Has no effect unless a task restarts the container.
+    fn ask_task(&self, id: ContainerId, wish: Intent) {
+        self.runner.containers.change_intent(id, |intent| intent.and(Some(wish)));
     }
 
     async fn connect_and_start(&self, id: ContainerId) -> Result<bool, EngineError> {
@@ -200,6 +227,7 @@ impl NodeEngine {
         grace: Option<u64>,
     ) -> Result<bool, EngineError> {
         self.pending_starts().remove(&id);
+        self.ask_task(id, Intent::Stop);
         let stopped = self.runner.stop(id, signal, grace.map(Duration::from_secs)).await;
         // Ports and addresses are free when the client reads the answer.
         self.release_unused(id).await;
@@ -213,7 +241,9 @@ impl NodeEngine {
         grace: Option<u64>,
     ) -> Result<(), EngineError> {
         let container = self.inspect(id)?;
-        if let Some(owner) = &container.config.task {
+        if let Some(owner) = &container.config.task
+            && self.runner.containers.intent(id).is_none()
+        {
             let text = format!("container {id} belongs to task {}: update its service instead", owner.task);
             return Err(EngineError::Conflict(text));
         }
@@ -255,6 +285,10 @@ impl NodeEngine {
     }
 
     pub(super) async fn kill(&self, id: ContainerId, signal: i32) -> Result<(), EngineError> {
+        let container = self.inspect(id)?;
+        if is_live(container.state.status) && [SIGKILL, container.process.stop_signal].contains(&signal) {
+            self.ask_task(id, Intent::Stop);
+        }
         let killed = self.runner.containers.kill(id, signal).await;
         self.release_unused(id).await;
         killed.map_err(errors::container)

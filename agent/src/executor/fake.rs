@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skep_proto::model::status::{PodContainerStatus, PodPhase};
 use skep_proto::model::transfer::TaskImage;
 use tokio::sync::watch;
 
@@ -18,6 +19,7 @@ pub enum Op {
     Prepare,
     Create,
     Start,
+    Restart,
     Stop,
     Release,
     Remove,
@@ -64,6 +66,18 @@ impl FakeNode {
     fn running(&self, task: TaskId) -> Running {
         let pid = u32::try_from(task.0 % PIDS).expect("it is below the limit");
         Running { pid, mesh: self.mesh, ..Running::default() }
+    }
+
+    fn containers(&self, unit: &TaskUnit) -> Containers {
+        let (inner, id) = (self.inner(), unit.task.id);
+        let restarts = inner.started.get(&id).map_or(0, |starts| starts - 1);
+        let containers = vec![PodContainerStatus { restarts, ..PodContainerStatus::default() }];
+        let pod = unit.spec.task.restarts_in_place.then_some(PodStatus { phase: PodPhase::Ready, containers });
+        match inner.tasks.get(&id).map_or(Containers::Absent, |task| task.containers.clone()) {
+            Containers::Running(running) if pod.is_some() => Containers::Running(Running { pod, ..running }),
+            Containers::Ended(exit) if pod.is_some() => Containers::Ended(Exit { pod, ..exit }),
+            other => other,
+        }
     }
 
     /// The next operations of this kind on the task fail with `errors`, one after the other.
@@ -175,7 +189,7 @@ impl Executor for FakeNode {
     }
 
     async fn observe(&self, unit: &TaskUnit) -> Result<Containers, ExecutorError> {
-        Ok(self.inner().tasks.get(&unit.task.id).map_or(Containers::Absent, |task| task.containers.clone()))
+        Ok(self.containers(unit))
     }
 
     async fn prepare(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
@@ -227,13 +241,23 @@ impl Executor for FakeNode {
     async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError> {
         let mut changes = self.changed.subscribe();
         loop {
-            match self.inner().tasks.get(&unit.task.id).map(|task| task.containers.clone()) {
-                Some(Containers::Running(running)) if running.seen() == seen => {}
-                Some(found @ (Containers::Running(_) | Containers::Ended(_))) => return Ok(found),
+            match self.containers(unit) {
+                Containers::Running(running) if running.seen() == seen => {}
+                found @ (Containers::Running(_) | Containers::Ended(_)) => return Ok(found),
                 _ => return Err(gone()),
             }
             changes.changed().await.expect("self holds the sender");
         }
+    }
+
+    async fn restart(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        let id = unit.task.id;
+        self.run(id, Op::Restart, |inner| {
+            inner.tasks.get_mut(&id).ok_or_else(gone)?.containers = Containers::Running(self.running(id));
+            *inner.started.entry(id).or_default() += 1;
+            Ok(())
+        })
+        .await?
     }
 
     async fn accepts(&self, task: TaskId, port: u16) -> bool {

@@ -47,6 +47,8 @@ pub struct Inner {
     pub attached: Vec<(SocketAddr, [u8; 16], tokio::io::DuplexStream)>,
     /// Statuses are received but not stored, as by a leader that fails.
     pub forgetful: bool,
+    /// In place of the usual one.
+    pub spec: Option<Arc<skep_proto::model::session::AssignedSpec>>,
 }
 
 impl FakeManagers {
@@ -130,7 +132,7 @@ impl FakeManagers {
                     let mut set = Vec::new();
                     for task in inner.tasks.values().filter(|task| before.get(&task.id) != Some(task)) {
                         if specs.insert(task.spec) {
-                            set.push(AssignmentChange::PutSpec(spec()));
+                            set.push(AssignmentChange::PutSpec(inner.spec.clone().unwrap_or_else(spec)));
                         }
                         set.push(AssignmentChange::PutTask(task.clone()));
                     }

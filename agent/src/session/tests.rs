@@ -86,6 +86,11 @@ impl World {
         self.agent = Some(Agent::start(NODE, vec![address(1), address(2)], state, deps, self.cancel.clone()));
     }
 
+    /// As before a reboot.
+    pub(crate) async fn suspend(&mut self) {
+        self.agent.take().unwrap().suspend(Duration::from_secs(60)).await;
+    }
+
     /// As by SIGKILL: nothing is sent or flushed.
     pub(crate) async fn crash(&mut self) {
         if let Some(agent) = self.agent.take() {

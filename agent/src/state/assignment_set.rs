@@ -280,6 +280,19 @@ impl AssignmentSet {
         writes
     }
 
+    /// Gives up all tasks but those that restart in place. `None` if there are no such tasks.
+    pub fn suspend(&mut self) -> Option<Vec<Write>> {
+        let stays =
+            |entry: &AssignedEntry| self.specs.get(&entry.task.spec).is_some_and(|spec| spec.task.restarts_in_place);
+        let others = Vec::from_iter(self.tasks.values().filter(|entry| !stays(entry)).map(|entry| entry.task.id));
+        if others.len() == self.tasks.len() {
+            return None;
+        }
+        let mut writes = Vec::new();
+        others.into_iter().for_each(|task| self.change(AssignmentChange::RemoveTask(task), &mut writes));
+        Some(writes)
+    }
+
     /// A task that is no longer assigned has been removed from the node.
     pub fn forget(&mut self, task: TaskId) -> Vec<Write> {
         match self.tasks.get(&task) {

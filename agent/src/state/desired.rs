@@ -175,6 +175,17 @@ impl Desired {
         self.assigned().tasks.get(&task).is_some_and(|entry| !entry.gone && entry.task.desired <= TaskState::Running)
     }
 
+    /// Whether another task of the same service serves.
+    pub fn has_other_replica(&self, task: &AssignedTask) -> bool {
+        let view = self.view();
+        view.endpoints.values().any(|one| one.serving && one.service == Some(task.spec.service) && one.task != task.id)
+    }
+
+    /// Waits for the first assignments of this process: the managers may have replaced tasks while the node was off.
+    pub async fn wait_until_current(&self) {
+        _ = self.volumes().wait_for(Option::is_some).await;
+    }
+
     /// A session began. `infra` is the cluster's infrastructure range.
     pub fn session_began(&self, infra: Option<IpNet>) {
         let writes = {
@@ -199,10 +210,20 @@ impl Desired {
         self.state.write(writes).await
     }
 
-    /// Resolves when all tasks are removed.
+    /// The machine shuts down: as [`Self::abandon`], but tasks that restart in place stay for its next start.
+    ///
+    /// # Errors
+    /// When that cannot be stored. It applies to this process nevertheless.
+    pub async fn suspend(&self) -> Result<(), StateError> {
+        let Some(writes) = self.assigned().suspend() else { return self.abandon().await };
+        self.revision.send_modify(|revision| *revision += 1);
+        self.state.write(writes).await
+    }
+
+    /// Resolves when all tasks are removed that are no longer assigned.
     pub async fn emptied(&self) {
         let mut revisions = self.revisions();
-        while !self.assigned().tasks.is_empty() {
+        while self.assigned().tasks.values().any(|entry| entry.gone) {
             if revisions.changed().await.is_err() {
                 return;
             }

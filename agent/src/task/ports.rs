@@ -14,12 +14,12 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns [`Ports::Open`] or [`Ports::Closed`]. The ports are read again on each probe, since a route may be corrected
-/// meanwhile.
+/// meanwhile. Without `started_at` there is no time limit.
 ///
 /// # Cancel safety
 /// Safe.
-pub(super) async fn probe(deps: &Deps, task: TaskId, started_at: Timestamp, is_healthy: bool) -> Ports {
-    let (began, before) = (Instant::now(), (deps.clock)().since(started_at));
+pub(super) async fn probe(deps: &Deps, task: TaskId, started_at: Option<Timestamp>, is_healthy: bool) -> Ports {
+    let (began, before) = (Instant::now(), started_at.map_or(LONGEST_PAUSE * 10, |at| (deps.clock)().since(at)));
     loop {
         let Some(awaited) = deps.desired.unit(task).and_then(|unit| unit.task.awaited) else { return Ports::Open };
         let mut closed = None;
@@ -31,7 +31,7 @@ pub(super) async fn probe(deps: &Deps, task: TaskId, started_at: Timestamp, is_h
         }
         let Some(port) = closed else { return Ports::Open };
         let waited = before + began.elapsed();
-        if waited >= awaited.timeout {
+        if started_at.is_some() && waited >= awaited.timeout {
             return Ports::Closed(Reason::NotListening { port, seconds: awaited.timeout.as_secs(), has_ended: false });
         }
         tokio::time::sleep((waited / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)).await;

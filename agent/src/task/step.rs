@@ -21,11 +21,22 @@
 //! | ready | absent, connects at its start | below starting | accepted, preparing, prepare, ready, then idle |
 //! | ready | created | below starting | ready, then idle |
 //! | running | created | below starting | ready, starting, start |
+//!
+//! For a live task that restarts in place, these rows come first:
+//!
+//! | container | step |
+//! |---|---|
+//! | ended, and a client, a reboot or the policy asks for a start; or stopped by a client | restart, when that is due |
+//! | unhealthy after it was ready, while another replica serves | recycle |
+//! | not healthy | wait |
+//! | a port is awaited, also beyond its time | probe |
+//! | absent after its start | report shutdown, so that it is replaced |
 
 use skep_proto::model::status::Reason;
+use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{HealthStatus, TaskState};
 
-use crate::executor::{Containers, Exit};
+use crate::executor::{Cause, Containers, Exit};
 
 /// The managers' goal for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +82,10 @@ pub struct Situation {
     /// Its containers cannot be created before it is to run.
     pub connects_at_start: bool,
     pub ports: Ports,
+    /// The policy of a task that restarts in place.
+    pub in_place: Option<RestartPolicy>,
+    /// Its present run has been ready, and another task of its service serves.
+    pub is_dispensable: bool,
 }
 
 /// What is known of the ports that the task's routes lead to.
@@ -80,7 +95,7 @@ pub enum Ports {
     Open,
     /// This one is the first that is not known to.
     Awaited(u16),
-    /// The task fails for this reason.
+    /// Their time is over. The task fails for this reason, unless it restarts in place.
     Closed(Reason),
 }
 
@@ -95,6 +110,10 @@ pub enum Step {
     Create,
     /// [`crate::executor::Executor::start`].
     Start,
+    /// Wait until a start is due or a client changes the cause; [`crate::executor::Executor::restart`].
+    Restart(Cause),
+    /// Stop the container and restart it.
+    Recycle,
     /// [`crate::executor::Executor::wait`].
     Wait,
     /// Wait until the ports are open, their time is over, or the containers change.
@@ -131,7 +150,39 @@ pub fn step(situation: &Situation) -> Step {
         Goal::Gone => Step::Remove,
         _ if situation.reached.is_terminal() => clean_up(situation),
         Goal::Shutdown => shut_down(situation),
-        Goal::Ready | Goal::Running => bring_up(situation),
+        Goal::Ready | Goal::Running => keep_up(situation).unwrap_or_else(|| bring_up(situation)),
+    }
+}
+
+/// `None` where a task that restarts in place is like any other.
+fn keep_up(situation: &Situation) -> Option<Step> {
+    let policy = situation.in_place.as_ref().filter(|_| situation.reached >= TaskState::Starting)?;
+    match &situation.containers {
+        Containers::Ended(exit) => {
+            exit.cause.filter(|cause| *cause != Cause::Exited || is_restarted(policy, exit)).map(Step::Restart)
+        }
+        Containers::Running(running) => match running.health {
+            // Its hook after the start has failed.
+            Some(HealthStatus::Unhealthy) if running.unready => None,
+            Some(HealthStatus::Unhealthy) if situation.is_dispensable && policy.condition != RestartCondition::None => {
+                Some(Step::Recycle)
+            }
+            Some(HealthStatus::Starting | HealthStatus::Unhealthy) => Some(Step::Wait),
+            Some(HealthStatus::Healthy) | None => (situation.ports != Ports::Open).then_some(Step::Probe),
+        },
+        Containers::Absent => Some(Outcome::of(TaskState::Shutdown)),
+        Containers::Created => None,
+    }
+}
+
+fn is_restarted(policy: &RestartPolicy, exit: &Exit) -> bool {
+    let restarts = exit.pod.iter().flat_map(|pod| &pod.containers).map(|one| u64::from(one.restarts)).sum::<u64>();
+    match policy.condition {
+        RestartCondition::None => false,
+        RestartCondition::OnFailure => {
+            failure(exit).is_some() && policy.max_attempts.is_none_or(|most| most == 0 || restarts < most)
+        }
+        RestartCondition::Any => true,
     }
 }
 
@@ -159,14 +210,7 @@ fn bring_up(situation: &Situation) -> Step {
     match containers {
         Containers::Ended(exit) if exit.is_interrupted => shut_down(situation),
         Containers::Ended(exit) => {
-            let reason = match situation.ports {
-                Ports::Closed(ref reason) => Some(reason.clone()),
-                // A server that exits with 0 before it listens has not done its work.
-                Ports::Awaited(port) if reached < TaskState::Running => {
-                    failure(exit).or(Some(Reason::NotListening { port, seconds: 0, has_ended: true }))
-                }
-                Ports::Awaited(_) | Ports::Open => failure(exit),
-            };
+            let reason = reason_of_end(situation, exit);
             let state = if reason.is_none() { TaskState::Complete } else { TaskState::Failed };
             Step::Report(Outcome { state, exit_code: Some(exit.code), reason })
         }
@@ -211,6 +255,17 @@ fn was_started(containers: &Containers, reached: TaskState) -> bool {
 }
 
 /// `None` for a success.
+pub(super) fn reason_of_end(situation: &Situation, exit: &Exit) -> Option<Reason> {
+    match situation.ports {
+        Ports::Closed(ref reason) => Some(reason.clone()),
+        // A server that exits with 0 before it listens has not done its work.
+        Ports::Awaited(port) if situation.reached < TaskState::Running => {
+            failure(exit).or(Some(Reason::NotListening { port, seconds: 0, has_ended: true }))
+        }
+        Ports::Awaited(_) | Ports::Open => failure(exit),
+    }
+}
+
 fn failure(exit: &Exit) -> Option<Reason> {
     let (exit_code, is_out_of_memory, detail) = (exit.code, exit.is_out_of_memory, exit.error.clone());
     if exit.unhealthy {
@@ -250,6 +305,8 @@ mod tests {
 
     fn at(goal: Goal, containers: Containers, reached: TaskState) -> Situation {
         Situation {
+            in_place: None,
+            is_dispensable: false,
             goal,
             reached,
             containers,
@@ -396,8 +453,8 @@ mod tests {
             ended(0),
             ended(1),
         ]);
-        (goal, prop::sample::select(&TaskState::ALL[..]), containers, any::<bool>(), any::<bool>()).prop_map(
-            |(goal, reached, containers, prepared, released)| Situation {
+        (goal, prop::sample::select(&TaskState::ALL[..]), containers, any::<[bool; 3]>()).prop_map(
+            |(goal, reached, containers, [prepared, released, in_place])| Situation {
                 goal,
                 reached,
                 containers,
@@ -405,6 +462,8 @@ mod tests {
                 released,
                 ports: Ports::Open,
                 connects_at_start: false,
+                in_place: in_place.then(RestartPolicy::default),
+                is_dispensable: false,
             },
         )
     }
@@ -435,7 +494,7 @@ mod tests {
                     Step::Report(outcome) => now.reached = outcome.state,
                     Step::Prepare => now.prepared = true,
                     Step::Create => now.containers = Containers::Created,
-                    Step::Start => now.containers = running(),
+                    Step::Start | Step::Restart(_) | Step::Recycle => now.containers = running(),
                     Step::Probe => now.ports = Ports::Open,
                     Step::Stop => now.containers = ended(137),
                     Step::Release => now.released = true,

@@ -1,12 +1,14 @@
 //! Runs the steps of one task, one at a time, until the task is removed.
 
+mod in_place;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::model::Clock;
 use skep_proto::model::HealthStatus;
 use skep_proto::model::session::{StatusReport, TaskVitals};
-use skep_proto::model::status::Reason;
+use skep_proto::model::status::{PodPhase, Reason};
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -48,6 +50,7 @@ pub(super) struct Worker {
     situation: Situation,
     status: TaskStatus,
     retry: Retry,
+    runs: in_place::Runs,
 }
 
 /// Failures since the latest success.
@@ -83,16 +86,12 @@ impl Worker {
             containers: Containers::Absent,
             prepared: false,
             released: false,
-            ports: unit
-                .task
-                .awaited
-                .iter()
-                .flat_map(|all| &all.ports)
-                .next()
-                .map_or(Ports::Open, |p| Ports::Awaited(*p)),
+            ports: if status.state < TaskState::Running { awaited_ports(&unit) } else { Ports::Open },
+            in_place: unit.spec.task.restarts_in_place.then(|| unit.spec.task.restart.clone().unwrap_or_default()),
+            is_dispensable: false,
             connects_at_start: unit.spec.task.connects_at_start(),
         };
-        Self { deps, unit, goal, situation, status, retry: Retry::default() }
+        Self { deps, unit, goal, situation, status, retry: Retry::default(), runs: in_place::Runs::default() }
     }
 
     /// Works until the task is removed.
@@ -109,6 +108,7 @@ impl Worker {
         }
         loop {
             self.situation.goal = *self.goal.borrow_and_update();
+            self.follow_run().await;
             let step = step::step(&self.situation);
             debug!(task.id = %self.unit.task.id, ?step, "next step");
             match step {
@@ -116,6 +116,8 @@ impl Worker {
                 Step::Prepare => self.prepare().await,
                 Step::Create => self.create().await,
                 Step::Start => self.start().await,
+                Step::Restart(cause) => self.restart(cause).await,
+                Step::Recycle => self.recycle().await,
                 Step::Wait => self.wait().await,
                 Step::Probe => self.probe().await,
                 Step::Stop => self.stop().await,
@@ -188,16 +190,18 @@ impl Worker {
         _ = tokio::time::timeout(AWAITED_PAUSE, unwanted(&mut self.goal)).await;
     }
 
-    async fn start(&mut self) {
+    fn awaited_writer(&self) -> Option<Reason> {
         // The managers wait too, but know neither plain containers nor what still runs on a node that was away.
         let is_replaced = |writer: &Writer| writer.task.is_none_or(|task| !self.deps.desired.wants(task));
-        if let Some(Writer { name, source, .. }) =
-            self.deps.executor.other_writers(&self.unit).into_iter().find(is_replaced)
-        {
-            let text = format!("waiting for the container {name} to stop: it writes to {source}");
+        let Writer { name, source, .. } = self.deps.executor.other_writers(&self.unit).into_iter().find(is_replaced)?;
+        Some(Reason::other(format!("waiting for the container {name} to stop: it writes to {source}")))
+    }
+
+    async fn start(&mut self) {
+        if let Some(reason) = self.awaited_writer() {
             // The time for its ports does not run yet.
             self.status.at = (self.deps.clock)();
-            return self.wait_for(Reason::other(text)).await;
+            return self.wait_for(reason).await;
         }
         match self.deps.executor.start(&self.unit).await {
             Ok(running) => {
@@ -242,7 +246,8 @@ impl Worker {
     async fn probe(&mut self) {
         let (deps, task) = (Arc::clone(&self.deps), self.unit.task.id);
         let is_healthy = matches!(&self.situation.containers, Containers::Running(running) if running.health.is_some());
-        let started_at = if is_healthy { (deps.clock)() } else { self.status.at };
+        let started_at = if is_healthy { (deps.clock)() } else { self.runs.restarted_at.unwrap_or(self.status.at) };
+        let started_at = matches!(self.situation.ports, Ports::Awaited(_)).then_some(started_at);
         let ports = tokio::select! {
             ports = ports::probe(&deps, task, started_at, is_healthy) => ports,
             () = self.wait() => return,
@@ -325,7 +330,13 @@ impl Worker {
     }
 
     async fn report(&mut self, outcome: Outcome) {
-        let Outcome { state, exit_code, reason } = outcome;
+        let Outcome { state, mut exit_code, mut reason } = outcome;
+        if state == TaskState::Shutdown
+            && let Some(fault) = self.runs.last_fault((self.deps.clock)())
+        {
+            // The verdict on a release that is undone needs the cause, and not the signal of this stop.
+            (exit_code, reason) = (None, Some(fault));
+        }
         debug!(task.id = %self.unit.task.id, state.from = self.status.state.as_str(), state.to = state.as_str(), "the state of the task changes");
         let status = TaskStatus {
             state,
@@ -366,7 +377,7 @@ impl Worker {
     }
 
     fn report_now(&self) -> StatusReport {
-        let (pid, mesh, unready) = match &self.situation.containers {
+        let (pid, mesh, mut unready) = match &self.situation.containers {
             Containers::Running(running) => (running.pid, running.mesh, running.unready),
             Containers::Absent | Containers::Created | Containers::Ended(_) => (0, None, false),
         };
@@ -378,6 +389,10 @@ impl Worker {
             }
             _ => {}
         }
+        if let Some((pod, reason)) = self.run_status() {
+            unready = pod.phase != PodPhase::Ready;
+            (status.pod, status.reason) = (Some(pod), reason);
+        }
         StatusReport {
             task: self.unit.task.id,
             status,
@@ -386,6 +401,10 @@ impl Worker {
             unready,
         }
     }
+}
+
+fn awaited_ports(unit: &TaskUnit) -> Ports {
+    unit.task.awaited.iter().flat_map(|all| &all.ports).next().map_or(Ports::Open, |port| Ports::Awaited(*port))
 }
 
 /// Resolves when the task is to end. The end of the agent, which drops the sender, is no reason.

@@ -41,7 +41,8 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
         (Some("containers"), Some(id)) => match app.backend.locate_container(id).await {
             Ok(Location::Here) if verb == Some("restart") => match app.backend.restart_named(id).await {
                 Ok(true) => return StatusCode::NO_CONTENT.into_response(),
-                other => other.map(|_| Location::Here),
+                Ok(false) => locate_named(&app, id, &mut request).await,
+                Err(error) => Err(error),
             },
             Ok(Location::Here) => locate_named(&app, id, &mut request).await,
             other => other,

@@ -41,8 +41,8 @@ impl Backend {
         }
     }
 
-    /// Replaces the task whose container has this `container_name`, since a task never starts twice. Returns whether
-    /// there is one.
+    /// Replaces the task whose container has this `container_name`, unless its node can start that again. Returns
+    /// whether it has.
     ///
     /// # Errors
     /// Those of [`Self::locate_named`] and [`Self::perform`].
@@ -50,7 +50,11 @@ impl Backend {
         if self.locate_named(name).await?.is_none() {
             return Ok(false);
         }
-        let Some(service) = crate::container_names::service(&*self.control()?.state(), name)? else { return Ok(false) };
+        let state = self.control()?.state();
+        let Some(service) = crate::container_names::service(&*state, name)? else { return Ok(false) };
+        if state.tasks_of(service.id).iter().any(|task| task.in_place().is_some()) {
+            return Ok(false);
+        }
         self.perform(&Action::Restart { service: service.id.to_string() }).await.map(|()| true)
     }
 

@@ -255,7 +255,7 @@ impl Member {
         let Some(agent) = agent else { return };
         let has_others = self.manager().is_none_or(|manager| manager.counts().is_none_or(|counts| counts.nodes > 1));
         agent.hand_over(if has_others { HANDOVER_TIME } else { Duration::ZERO }).await;
-        agent.leave(longest_grace).await;
+        agent.suspend(longest_grace).await;
     }
 
     /// Stops the parts; the node stays in the cluster, and its containers continue.

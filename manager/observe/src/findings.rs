@@ -8,6 +8,7 @@ mod documents;
 mod failure;
 mod gateway;
 mod health;
+mod in_place;
 mod nodes;
 mod outage;
 mod placement;

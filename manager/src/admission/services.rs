@@ -132,6 +132,7 @@ pub fn pod_security(spec: &ServiceSpec, state: &State) -> Option<Policy> {
 fn admit(spec: &mut ServiceSpec, old: Option<&ServiceSpec>, cause: Cause, state: &State) -> Result<(), ControlError> {
     let invalid = |text: &str| Err(ControlError::InvalidArgument(text.into()));
     remove_marks(spec);
+    spec.task.restarts_in_place &= spec.task.can_restart_in_place() && !spec.mode.is_job();
     versions::store_order_for_all(spec, state);
     spec::check(spec)?;
     if old.is_some_and(|old| old.annotations.name != spec.annotations.name) {

@@ -35,6 +35,10 @@ fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlE
         let text = "a manager runs a release that cannot record the storage of services: upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));
     }
+    if spec.task.restarts_in_place && !state.supports(Feature::RestartsInPlace) {
+        let text = "a manager runs a release without restarts in place: upgrade all managers first";
+        return Err(ControlError::FailedPrecondition(text.into()));
+    }
     if !state.supports(Feature::Compose) && !spec.task.pre_deploy.is_empty() {
         let text = "a manager runs a release without pre-deploy steps: upgrade all managers first";
         return Err(ControlError::FailedPrecondition(text.into()));

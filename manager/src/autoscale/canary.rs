@@ -9,6 +9,7 @@ use skep_proto::model::traffic::Tally;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskState, Timestamp};
 
 use super::Input;
+use crate::orchestrator::in_place;
 use crate::orchestrator::{self, release};
 use crate::store::{State, TaskRow};
 
@@ -25,7 +26,10 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
     let is_new = service.spec.task != spec.task;
     let running = |version: u64| {
         let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
-        rows.filter(|(_, row)| row.is_running() && row.spec_version == version).count()
+        rows.filter(|(handle, row)| {
+            row.is_running() && row.spec_version == version && !in_place::is_unready(state, *handle)
+        })
+        .count()
     };
     let (present, earlier) =
         (running(service.spec_version), service.previous.as_ref().map(|p| running(p.spec_version)));
@@ -68,13 +72,17 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
         return if is_stable_lost(input, canary) { decided(None, text.into()) } else { None };
     }
     let is_new = |row: &&TaskRow| row.spec_version == service.spec_version;
-    let has_failed = |row: &&TaskRow| {
-        row.created_ms >= canary.began.0
-            && matches!(row.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
+    let has_failed = |(handle, row): &(u32, &TaskRow)| {
+        is_new(row)
+            && row.created_ms >= canary.began.0
+            && (matches!(row.state, TaskState::Failed | TaskState::Rejected | TaskState::Complete)
+                || in_place::has_failed(input.state, *handle, row)
+                || in_place::has_no_process(input.state, *handle))
     };
     let (old, new) = measured.tallies(canary.began);
     let counts = format!("{} of {} requests, before {} of {}", new.failures, new.requests, old.failures, old.requests);
-    let ended = input.rows().filter(is_new).find(has_failed).map(|row| format!("canary task {} has ended", row.id));
+    let ended = input.state.rows_of_service(input.reference).find(has_failed);
+    let ended = ended.map(|(_, row)| format!("canary task {} has ended", row.id));
     if let Some(why) = ended.or_else(|| is_worse(old, new).then(|| format!("canary failed {counts}"))) {
         return roll_back(service, why, now).or_else(|| decided(None, "the canary has no spec to return to".into()));
     }
@@ -102,7 +110,9 @@ fn is_stable_lost(input: &Input<'_>, canary: Canary) -> bool {
     let stable = rows.filter(|(_, row)| row.spec_version == canary.stable && row.desired != TaskState::Remove);
     let is_failing = |(handle, row): (u32, &TaskRow)| {
         let is_stuck = row.state != TaskState::Starting && input.now.since(Timestamp(row.updated_ms)) >= STABLE_WAIT;
-        is_stuck || input.state.extra(handle).is_some_and(|extra| extra.restarts.len() >= STABLE_RESTARTS)
+        is_stuck
+            || in_place::has_failed(input.state, handle, row)
+            || input.state.extra(handle).is_some_and(|extra| extra.restarts.len() >= STABLE_RESTARTS)
     };
     let is_awake = input.service.spec.mode != ServiceMode::Replicated { replicas: 0 };
     input.state.spec(input.reference, canary.stable).is_none()

@@ -10,6 +10,7 @@ use skep_proto::model::{Service, ServiceId, ServiceMode, ServiceSpec};
 use super::{Control, lookup, workloads};
 use crate::admission::services as admitted;
 use crate::cron;
+use crate::orchestrator::in_place;
 use crate::orchestrator::rebalance;
 use crate::orchestrator::release::Cause;
 use crate::placement::eviction::{MustMove, must_move};
@@ -139,10 +140,16 @@ pub(super) fn status_of(service: &Arc<Service>, state: &State) -> ServiceStatus 
     let rows = rows.flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
     let is_lost = |row: &&TaskRow| row.is_live() && !row.is_step() && must_move(state, row) == Some(MustMove::Lost);
     let lost = Vec::from_iter(rows.filter(is_lost));
+    let restarting = state.services().reference(service.id).filter(|_| service.spec.task.restarts_in_place);
+    let idle = restarting.into_iter().flat_map(|service| state.rows_of_service(service)).filter(|(handle, row)| {
+        row.is_running() && in_place::has_no_process(state, *handle) && !(may_have_lost && is_lost(row))
+    });
     let is_restored = service.release.is_some_and(|release| release.has_completed);
     ServiceStatus {
         service: with_next_run(service, state),
-        running: u64::from(count.running) - lost.iter().filter(|row| row.is_running()).count() as u64,
+        running: u64::from(count.running)
+            - lost.iter().filter(|row| row.is_running()).count() as u64
+            - idle.count() as u64,
         // In a total outage, 0 of 0 would look like a service that is off.
         desired: if is_global && desired > lost.len() as u64 { desired - lost.len() as u64 } else { desired },
         completed: match service.spec.mode {

@@ -17,7 +17,7 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
 
 use super::restart::Decision;
-use super::slot;
+use super::{in_place, slot};
 use crate::store::{State, TaskRow};
 
 /// How long a restart waits for its dependencies.
@@ -97,7 +97,7 @@ fn has_failed(state: &State, service: &Service, now: Timestamp) -> bool {
         let restarts = state.extra(handle).map_or(0, |extra| extra.restarts.len());
         // An attempt that runs may still succeed.
         let keeps_failing = row.desired != TaskState::Running && restarts >= FAILURES;
-        (row.is_live() && keeps_failing)
+        (row.is_live() && (keeps_failing || in_place::is_looping(state, handle, row)))
             || (has_ended_badly && (restarts >= FAILURES || slot::decide(state, handle, row, now) == Decision::Leave))
     })
 }
@@ -109,15 +109,18 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     // While an update is paused, tasks of the old spec count too: no others will start.
     let is_stopped = is_paused(service);
     let in_force = |row: &TaskRow| row.spec_version == service.iteration();
-    let mut rows = rows(state, service).map(|(_, row)| row);
+    let mut rows = rows(state, service);
     match condition {
         // A task only reaches the state running when it is ready. A completed job has been started.
-        Condition::Started | Condition::Healthy => rows.any(|row| {
-            let is_up = row.state == TaskState::Running && row.desired <= TaskState::Running;
+        Condition::Started | Condition::Healthy => rows.any(|(handle, row)| {
+            let is_ready = row.state == TaskState::Running && !in_place::is_unready(state, handle);
+            let has_started = || row.state == TaskState::Running || in_place::is_unhealthy(state, handle);
+            let is_up =
+                row.desired <= TaskState::Running && (is_ready || (condition == Condition::Started && has_started()));
             (is_up && (is_stopped || in_force(row))) || (in_force(row) && row.has_completed())
         }),
         Condition::CompletedSuccessfully => {
-            let rows: Vec<&TaskRow> = rows.filter(|row| in_force(row)).collect();
+            let rows: Vec<&TaskRow> = rows.map(|(_, row)| row).filter(|row| in_force(row)).collect();
             let done: BTreeSet<u32> = rows.iter().filter(|row| row.has_completed()).map(|row| row.slot_key()).collect();
             let wanted = match service.spec.mode {
                 ServiceMode::Replicated { replicas } => replicas,

@@ -6,6 +6,7 @@
 
 pub mod dependency;
 mod global;
+pub mod in_place;
 pub mod irreplaceable;
 pub mod job;
 mod members;

@@ -12,7 +12,7 @@ use super::irreplaceable::{Hold, Holds};
 use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
-use super::{Creation, Input, MustMove, Start, desire, members, must_move, rebalance, remove};
+use super::{Creation, Input, MustMove, Start, desire, in_place, members, must_move, rebalance, remove};
 use crate::placement::{budget, mounts};
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, TaskRow};
@@ -21,7 +21,8 @@ use crate::store::{Change, Group, Reference, TaskRow};
 pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan {
     let mut plan = Plan::default();
     let mut judged: BTreeMap<u32, (Verdict, Slot<'_>)> = BTreeMap::new();
-    let kept = budget::kept(input.state, input.reference);
+    let mut kept = budget::kept(input.state, input.reference);
+    kept.extend(in_place::kept(input));
     let (mut holds, mut held) = (Holds::new(input, &kept), BTreeMap::new());
     let members = Order::of(&input.service.spec).members;
     // A member never runs twice.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skep_proto::model::{Service, TaskState, Timestamp};
 
 use super::restart::{self, Decision};
-use super::{MustMove, desire, must_move};
+use super::{MustMove, desire, in_place, must_move};
 use crate::placement::budget::Kept;
 use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
@@ -128,7 +128,8 @@ impl<'a> Slot<'a> {
                 None => Verdict::Occupied(Occupied {
                     newest,
                     spec_version: row.spec_version,
-                    is_running: row.state == TaskState::Running,
+                    is_running: row.state == TaskState::Running
+                        && !(in_place::is_unready(state, newest) && in_place::has_failed(state, newest, row)),
                     older: live[..live.len() - 1].iter().map(|(handle, _)| *handle).collect(),
                 }),
             };
@@ -172,6 +173,16 @@ pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) 
     // Its node stopped it because the task whose network it shared has ended.
     if row.state == TaskState::Shutdown && state.spec_of(row).is_some_and(|spec| spec.task.shared_network().is_some()) {
         policy = skep_proto::model::task::RestartPolicy::default();
+    }
+    if state.spec_of(row).is_some_and(|spec| spec.task.restarts_in_place) {
+        let was_restarted = || state.task_at(handle).and_then(|task| task.status.pod).is_some_and(|pod| pod.ends() > 0);
+        if !matches!(row.state, TaskState::Complete | TaskState::Failed) {
+            // The policy is about the program's own exits.
+            policy = skep_proto::model::task::RestartPolicy::default();
+        } else if policy.max_attempts.is_some_and(|most| most > 0) && was_restarted() {
+            // Its node has made the attempts.
+            return Decision::Leave;
+        }
     }
     let is_scheduled =
         row.service.and_then(|service| state.services().lookup(service)).is_some_and(|s| s.runs.is_some());

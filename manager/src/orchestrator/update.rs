@@ -20,7 +20,7 @@ use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary
 
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, MustMove, Start, desire, must_move};
+use super::{Creation, Input, MustMove, Start, desire, in_place, must_move};
 use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
@@ -105,7 +105,8 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
         return;
     }
     // A migration that is cut short may leave a schema that neither release can use.
-    if outdated.iter().any(|slot| slot.occupant.is_running) && super::dependency::is_migration(input.state, service) {
+    let runs = |task: &Occupied| task.is_running && !in_place::is_stopped(input.state, task.newest);
+    if outdated.iter().any(|slot| runs(&slot.occupant)) && super::dependency::is_migration(input.state, service) {
         return;
     }
     let width =
@@ -294,7 +295,8 @@ fn decisive_failure(input: &Input<'_>, config: &UpdateConfig, began: Timestamp, 
             let started = input.state.extra(*handle).map(|e| e.started_ms).filter(|ms| *ms > 0);
             started.is_none_or(|ms| Timestamp(row.status_ms).since(Timestamp(ms)) <= config.monitor)
         };
-        is_new && matches!(row.state, TaskState::Failed | TaskState::Rejected) && early()
+        let has_ended = matches!(row.state, TaskState::Failed | TaskState::Rejected) && early();
+        is_new && (has_ended || in_place::fails_update(input, (*handle, row), config.monitor))
     });
     let mut failed = failed.map(|(_, row)| row.id);
     let first = failed.next()?;

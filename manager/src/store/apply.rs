@@ -431,6 +431,11 @@ impl State {
             return;
         }
         (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());
+        if self.spec_of(&row).is_some_and(|spec| spec.task.restarts_in_place) {
+            // Its reason ends when it is ready again, and an update watches it from then on.
+            (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
+            row.updated_ms = context.at.0;
+        }
         row.version = context.index;
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }

@@ -133,6 +133,12 @@ impl State {
         spec.is_some_and(|spec| PodStatus::is_ready(self.pod_status(handle).as_ref(), &spec.task))
     }
 
+    /// The container of a live task that restarts in place, once it has been started.
+    pub fn in_place(&self, handle: u32) -> Option<PodStatus> {
+        let row = self.row_at(handle).filter(|row| !row.is_dead())?;
+        self.spec_of(row)?.task.restarts_in_place.then(|| self.pod_status(handle))?
+    }
+
     pub(super) fn status(&self, handle: u32, row: &TaskRow) -> TaskStatus {
         let (extra, pod) = (self.extra(handle), self.pod_status(handle));
         // The sentence of a pod's status is made again from the status.

@@ -303,6 +303,7 @@ impl<'a> Scope<'a> {
             restart: _,
             placement: _,
             force_update: _,
+            restarts_in_place: _,
         } = task;
         self.option("privileged", pre_deploy.iter().all(|step| !step.privileged), "a privileged step")?;
         self.or_right(Kind::Network, "bridge", unless(!networks.is_empty(), || "the nodes' default bridge".into()))?;

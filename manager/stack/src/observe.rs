@@ -9,6 +9,7 @@ use skep_manifest::stack::{Content, STACK_LABEL};
 use skep_plan::{FileSeen, NetworkSeen, Observed, Refusal, ServiceSeen, VolumeSeen, Wanted, version_of};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::container::{Driver, Mount};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::network::IpamConfig;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
@@ -37,6 +38,10 @@ pub fn observe(
         namespaces: crate::pods::seen(state, wanted),
         ..Observed::default()
     };
+    observed.can_restart_in_place = observed
+        .nodes
+        .iter()
+        .all(|node| node.supports(Feature::RestartsInPlace) || node.description.hostname.is_empty());
     for found in state.networks().iter().filter(|found| is_of(&found.spec.annotations, stack)) {
         let mut seen = NetworkSeen { id: found.id.to_string(), spec: found.spec.clone() };
         seen.spec
@@ -102,8 +107,14 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
         .insert(name.clone(), ServiceSeen { id: found.id.to_string(), version: found.meta.version.0, spec });
 }
 
-/// Whether the service has no task left, and gets none because its policy restarts nothing.
+/// Whether a client has stopped one of its containers, or it has no task left and its policy restarts nothing.
 fn has_stopped(state: &dyn ClusterState, service: &Service) -> bool {
+    let is_stopped = |task: &skep_proto::model::Task| {
+        task.is_stopped() && task.desired == TaskState::Running && task.spec_version == service.spec_version
+    };
+    if service.spec.task.restarts_in_place && state.tasks_of(service.id).iter().any(is_stopped) {
+        return true;
+    }
     let never = service.spec.task.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::None);
     if !never || !matches!(service.spec.mode, ServiceMode::Replicated { replicas: 1.. }) {
         return false;

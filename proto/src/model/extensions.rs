@@ -26,6 +26,7 @@ pub struct Extensions<'a> {
     order: Option<Order>,
     awaited_ports: &'a [u16],
     pre_deploy: &'a [PreDeployStep],
+    restarts_in_place: bool,
     /// All ports, if one has an address.
     ports: &'a [PortConfig],
     redirects: &'a [PortRedirect],
@@ -52,9 +53,11 @@ impl<'a> Extensions<'a> {
     pub fn of(spec: &'a ServiceSpec) -> Self {
         let ServiceSpec { task, endpoint, order, storage, update, annotations: _, mode: _, rollback: _ } = spec;
         let TaskSpec {
-            containers, pre_deploy, resources: _, restart: _, placement: _, networks: _, log_driver: _, force_update: _,
+            containers, pre_deploy, restarts_in_place,
+            resources: _, restart: _, placement: _, networks: _, log_driver: _, force_update: _,
         } = task;
         let mut all = Self { storage: storage.is_some().then_some(spec), order: *order, pre_deploy, ..Self::default() };
+        all.restarts_in_place = *restarts_in_place;
         if let Some(UpdateConfig {
             awaited_ports, parallelism: _, delay: _, failure_action: _, monitor: _, max_failure_ratio: _, order: _,
         }) = update {
@@ -106,6 +109,7 @@ impl<'a> Extensions<'a> {
             order,
             awaited_ports,
             pre_deploy,
+            restarts_in_place,
             ports,
             redirects,
             pod,
@@ -149,6 +153,7 @@ impl<'a> Extensions<'a> {
         if spec.task.pre_deploy.is_empty() {
             spec.task.pre_deploy = pre_deploy.to_vec();
         }
+        spec.task.restarts_in_place |= restarts_in_place;
         // It ends when the service stops being a workload of Kubernetes.
         if spec.annotations.labels.contains_key(OBJECT_LABEL) {
             spec.order = spec.order.or(order);

@@ -59,6 +59,8 @@ pub enum Feature {
     CheckedBackups,
     /// [Stacks](super::stack) and their releases are stored, and the leader gives the verdicts.
     Stacks,
+    /// Nodes [restart containers in place](super::TaskSpec::restarts_in_place).
+    RestartsInPlace,
 }
 
 impl Feature {
@@ -80,7 +82,7 @@ impl Feature {
             Self::Lineages | Self::LargeDocuments => 13,
             Self::ObjectLifeCycle => 14,
             Self::AppliedPods | Self::Repositories | Self::RouteFilters => 15,
-            Self::CheckedBackups | Self::Stacks => 16,
+            Self::CheckedBackups | Self::Stacks | Self::RestartsInPlace => 16,
         }
     }
 

@@ -120,6 +120,7 @@ impl PreDeployStep {
         spec.endpoint = None;
         let task = &mut spec.task;
         task.pre_deploy.clear();
+        task.restarts_in_place = false;
         task.restart = Some(RestartPolicy { condition: RestartCondition::None, ..RestartPolicy::default() });
         task.resources.reservations = None;
         task.placement.max_replicas = 0;

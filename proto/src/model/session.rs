@@ -271,7 +271,7 @@ pub struct AssignedTask {
     /// Its volumes whose data this node has by the cluster's records. The node must not create them empty. Since
     /// cluster version 16, an absolute path among them is a project directory that must exist.
     pub recorded_volumes: Vec<String>,
-    /// From the present routes of its service, until it runs.
+    /// From the present routes of its service: until it runs, or for each start if it restarts in place.
     pub awaited: Option<super::release::AwaitedPorts>,
 }
 

@@ -9,8 +9,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::container::Driver;
+use super::kube::details::PodDetails;
 use super::service::PortConfig;
-use super::status::{PodStatus, Reason};
+use super::status::{PodPhase, PodStatus, Reason};
 use super::{ContainerSpec, Labels, Meta, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
 /// The specification of a task.
@@ -31,6 +32,21 @@ pub struct TaskSpec {
     pub force_update: u64,
     /// They run once, in order, before the first task of a new spec. Stored since cluster version 11.
     pub pre_deploy: Vec<super::release::PreDeployStep>,
+    /// Compose's life cycle: the node applies `restart` to the task's only container, and the task continues. Its
+    /// status then has a [`PodStatus`], and a reason while it is not ready. Stored since cluster version 16.
+    pub restarts_in_place: bool,
+}
+
+impl TaskSpec {
+    /// Whether a node can apply its restart policy: one that Compose's `restart` can express.
+    pub fn can_restart_in_place(&self) -> bool {
+        let is_plain = |policy: &RestartPolicy| {
+            policy.delay.is_none_or(|delay| delay == RestartPolicy::DEFAULT_DELAY)
+                && policy.window.is_none_or(|window| window.is_zero())
+                && (policy.condition == RestartCondition::OnFailure || policy.max_attempts.is_none_or(|most| most == 0))
+        };
+        self.containers.len() == 1 && PodDetails::of_task(self).is_none() && self.restart.as_ref().is_none_or(is_plain)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -216,7 +232,7 @@ pub struct TaskStatus {
     pub message: String,
     /// Why the task failed or waits.
     pub reason: Option<Reason>,
-    /// The containers of a pod with details, once its node has started one.
+    /// The containers of a pod with details or of a task that restarts in place, once its node has started one.
     pub pod: Option<PodStatus>,
     /// Exit code of the first container, if it has ended.
     pub exit_code: Option<i32>,
@@ -288,6 +304,16 @@ impl Task {
     /// The id that names the task's pod: that of the pod's first task.
     pub fn pod_id(&self) -> TaskId {
         self.restart.map_or(self.id, |restart| restart.first)
+    }
+
+    /// The container of a live task that restarts in place, once it has been started.
+    pub fn in_place(&self) -> Option<&PodStatus> {
+        self.status.pod.as_ref().filter(|_| self.spec.restarts_in_place && !self.status.state.is_terminal())
+    }
+
+    /// Whether a client has stopped its container, and can start it again.
+    pub fn is_stopped(&self) -> bool {
+        self.in_place().is_some_and(|status| status.phase == PodPhase::Stopped)
     }
 
     /// Whether it runs, and is known to be ready.

@@ -114,7 +114,7 @@ pub struct EndpointView {
     pub serving: bool,
     /// It is not serving, but gets the canary's share of the gateway's requests.
     pub is_canary: bool,
-    /// It is not healthy yet, but gets the connections to its virtual address while no task is serving.
+    /// It is not ready, but gets the connections to its virtual address and published ports while no task is serving.
     pub is_starting: bool,
 }
 

@@ -176,7 +176,7 @@ table! {
     CONTAINER_NAME_LABEL = "skep.container-name", [Service], Text("a name"), "", Stack,
         "A name for the container of its task; `container_name` of a Compose file sets it";
     REACHABLE_LABEL = "skep.reachable", [Service], Choice(&["healthy", "started"]), "healthy", Stack,
-        "With `started`, the service's name leads to tasks that are not healthy yet, while there is no other";
+        "With `started`, the service's name and published ports lead to tasks that are not ready, while there is no other; the default of services that restart in place";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,
         "Moves running tasks so that they are spread over the nodes";
     KEEP_LOGS_LABEL = "skep.keep-logs", [Service], seconds(0, 365 * DAY), "", Stack,

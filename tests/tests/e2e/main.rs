@@ -59,6 +59,7 @@ mod kubectl;
 mod lab_faults;
 mod lab_network;
 mod later_docker;
+mod life_cycle;
 mod links;
 mod local_networks;
 mod logging;

@@ -103,6 +103,7 @@ impl Containers {
         }
         let exit = entry.paths.exit_record();
         if record.state.pid != 0 {
+            entry.update(|r| r.was_stopped |= exit.is_none() || r.boot != boot_id());
             if record.boot == boot_id() {
                 // The caller restarts containers, because only it can create their networks: see `to_restart`.
                 return self.ended(entry, exit, false).await;

@@ -18,6 +18,7 @@ mod filesystem;
 mod freeze;
 mod health;
 mod history;
+mod intent;
 mod joined;
 mod lease;
 mod lifecycle;
@@ -57,6 +58,7 @@ pub use skep_shim::clock::boot_time;
 use self::entry::Entry;
 pub use self::filesystem::Changed;
 pub use self::freeze::Frozen;
+pub use self::intent::Intent;
 use self::record::Record;
 use self::spawn::Shims;
 pub use self::stats::Reading;
@@ -120,7 +122,8 @@ pub struct StartOptions {
     /// Secrets and configs, kept in memory only while the container runs. A restart by the policy does not have them,
     /// so they are only for containers that their owner restarts.
     pub files: Vec<ContainerFile>,
-    /// A restart as in a pod of Kubernetes: it increases the restart count, and empties the writable layer.
+    /// A restart by its owner, which is counted. As in a pod of Kubernetes, it empties the writable layer, unless the
+    /// container has an [`Intent`].
     pub again: bool,
     /// A container whose IPC namespace is shared if it still runs. Otherwise there is a new one.
     pub ipc_of: Option<ContainerId>,

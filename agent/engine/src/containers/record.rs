@@ -39,9 +39,11 @@ pub struct Record {
     pub restart_count: u32,
     /// Stopped by a user: the policy does not restart it.
     pub stopped_by_hand: bool,
-    /// A run was asked to end: by a client, its owner, or the shutdown of the machine.
+    /// The last run did not end by itself, but through a client, its owner, or the end of the machine.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_stopped: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub intent: Option<super::Intent>,
     /// The network of the last start, for restarts by the policy.
     pub network: NetworkMode,
     /// Variables that its links gave it at the last start.
@@ -98,6 +100,7 @@ impl Record {
             restart_count: 0,
             stopped_by_hand: false,
             was_stopped: false,
+            intent: None,
             linked_env: Vec::new(),
             boot: String::new(),
             health: None,

@@ -14,7 +14,7 @@ use super::lifecycle::{finish_cleanup, unmount_on_node};
 use super::run;
 use super::shim::{Connection, Reader, ShimError};
 use super::streams::pump;
-use super::{ContainerError, ContainerFile, Containers, EventKind, StartOptions, blocking, restart};
+use super::{ContainerError, ContainerFile, Containers, EventKind, Intent, StartOptions, blocking, restart};
 use crate::runtime::health;
 use crate::runtime::namespaces::Joined;
 
@@ -27,13 +27,16 @@ impl Containers {
     pub async fn start(&self, id: ContainerId, options: StartOptions) -> Result<bool, ContainerError> {
         let entry = self.entry(id)?;
         let mut run_state = entry.run_state.lock().await;
+        if self.intent(id) == Some(Intent::Stop) {
+            return Ok(false);
+        }
         let mut checked = Ok(());
         // Before the start, because the container may end at once.
         if matches!(entry.state().status, ContainerStatus::Created | ContainerStatus::Exited) {
             run_state.failures = 0;
             entry.update(|r| {
                 r.restart_count = if options.again { r.restart_count.saturating_add(1) } else { 0 };
-                r.stopped_by_hand = false;
+                (r.stopped_by_hand, r.was_stopped) = (false, false);
                 r.network.clone_from(&options.network);
                 r.linked_env.clone_from(&options.linked_env);
             });
@@ -110,7 +113,7 @@ impl Containers {
     ) -> Result<(), ContainerError> {
         let inner = self.inner.clone();
         let (record, paths, etc) = (entry.record(), entry.paths.clone(), run_state.options.etc.clone());
-        let again = run_state.options.again;
+        let again = run_state.options.again && record.intent.is_none();
         let root = blocking(move || {
             if again {
                 paths.clear_upper().map_err(|e| ContainerError::internal("emptying the container's layer", e))?;

@@ -38,7 +38,7 @@ impl Containers {
         Ok(was_running)
     }
 
-    /// Whether one of its runs was asked to end, so that exit code 0 does not mean that its work is done.
+    /// Whether its last run was ended from outside, so that its exit code says nothing about its work.
     pub fn was_stopped(&self, id: ContainerId) -> bool {
         self.entry(id).is_ok_and(|entry| entry.record().was_stopped)
     }

@@ -141,13 +141,7 @@ impl Backends {
         self.0.get(&service).into_iter().flatten().copied()
     }
 
-    /// Tasks of a service that accept new connections. `view` must be the view that this value is based on.
-    pub fn serving<'a>(&'a self, view: &'a NetworkView, service: ServiceId) -> impl Iterator<Item = &'a EndpointView> {
-        let tasks = self.0.get(&service).into_iter().flatten();
-        tasks.filter_map(|task| view.endpoints.get(task)).filter(|endpoint| endpoint.serving)
-    }
-
-    /// The tasks behind a service's virtual addresses: those that serve, or without any, those that are starting.
+    /// The tasks behind a service's addresses and ports: those that serve, or without any, those that are starting.
     pub fn reachable<'a>(&self, view: &'a NetworkView, service: ServiceId) -> Vec<&'a EndpointView> {
         let all = || self.0.get(&service).into_iter().flatten().filter_map(|task| view.endpoints.get(task));
         let is_served = all().any(|task| task.serving);

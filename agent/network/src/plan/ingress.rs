@@ -73,7 +73,8 @@ fn published(
         _ => None,
     };
     let has_ipv6 = |task: &EndpointView| view.peers.get(&task.node).is_none_or(|peer| !peer.ipv4_only);
-    let serving = || backends.serving(view, service);
+    let reachable = backends.reachable(view, service);
+    let serving = || reachable.iter().copied();
     let tasks: BTreeSet<Ipv4Addr> = serving().filter_map(|task| address(task.mesh)).collect();
     if tasks.is_empty() {
         return Vec::new();

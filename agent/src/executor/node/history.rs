@@ -45,7 +45,7 @@ impl NodeExecutor {
             at: status.at,
             reason: status.reason.clone().unwrap_or_else(|| Reason::other("it ended")),
             exit_code: status.exit_code,
-            is_restart: false,
+            is_restart: !status.state.is_terminal(),
             lines: Vec::new(),
             repeats: 0,
         };

@@ -12,6 +12,9 @@ impl NodeExecutor {
     /// that restarts after failures must bring it back.
     pub(super) fn with_cause(&self, unit: &TaskUnit, containers: Containers) -> Containers {
         let Containers::Ended(exit) = containers else { return containers };
+        if self.is_restartable(unit) {
+            return Containers::Ended(self.restartable_exit(unit, exit));
+        }
         let was_stopped = exit == Exit::default()
             && restart_condition(unit) == RestartCondition::OnFailure
             && PodDetails::of_task(&unit.spec.task).is_none()

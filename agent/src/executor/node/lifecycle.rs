@@ -86,10 +86,11 @@ impl NodeExecutor {
         }
     }
 
-    /// `None` unless the task is a pod with details.
+    /// `None` unless the task is a pod with details, or restarts in place.
     fn pod_status(&self, unit: &TaskUnit, members: &[Member]) -> Option<PodStatus> {
         let earlier = |index| self.restart_pauses.last_end(unit.container_id(index));
-        PodDetails::of_task(&unit.spec.task).map(|_| pod::status::of(members, restart_condition(unit), earlier))
+        let has_status = unit.spec.task.restarts_in_place || PodDetails::of_task(&unit.spec.task).is_some();
+        has_status.then(|| pod::status::of(members, restart_condition(unit), earlier))
     }
 
     /// Observes the task. Running containers are probed from now on. If the task has ended, its remaining containers
@@ -140,7 +141,7 @@ impl NodeExecutor {
         }
         let choosing = self.choosing.lock().await;
         let others = self.runner.containers.select(|config| Owner::of(config) != Owner::Task(unit.task.id));
-        let used = resources::used(&others);
+        let used = resources::used(&others, |id| self.runner.containers.intent(id).is_some());
         let environment = resources::environment(&reserved.generic, &self.named_resources, &used);
         config.spec.env.extend(environment.map_err(|error| ExecutorError::temporary(error.to_string()))?);
         Ok(Some(choosing))
@@ -154,6 +155,7 @@ impl NodeExecutor {
         }
         if pod::next_to_start(&self.members(unit)).is_empty()
             && unit.spec.task.containers.len() == 1
+            && !unit.spec.task.restarts_in_place
             && PodDetails::of_task(&unit.spec.task).is_none()
             && let Some(prepared) = self.prepared().get_mut(&unit.task.id)
         {
@@ -186,7 +188,9 @@ impl NodeExecutor {
         self.wait_for_client(unit, index).await?;
         self.fill_folders(unit, index, &prepared.containers[index].0).await?;
         self.clear_message(unit, index).await?;
-        self.write_sent_files(unit, prepared, index).await?;
+        if !self.is_restartable(unit) {
+            self.write_sent_files(unit, prepared, index).await?;
+        }
         let lock = self.runner.lock(Owner::Task(unit.task.id)).await;
         let permit = Arc::clone(&self.starts).acquire_owned().await.map_err(|_| RunError::Stopping)?;
         let start = Start {

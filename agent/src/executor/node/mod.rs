@@ -7,6 +7,7 @@ mod errors;
 mod files;
 mod history;
 mod images;
+mod in_place;
 mod interruption;
 mod lifecycle;
 mod listening;
@@ -27,20 +28,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
-use skep_engine::containers::ContainerFile;
+use skep_engine::containers::{ContainerFile, Intent};
 use skep_engine::images::{ImagePeers, ImageRef};
 use skep_proto::model::engine::Container;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::status::Reason;
 use skep_proto::model::transfer::TaskImage;
-use skep_proto::model::{ContainerSpec, NodeDescription, NodeId, TaskId, TaskStatus};
+use skep_proto::model::{ContainerId, ContainerSpec, NodeDescription, NodeId, TaskId, TaskStatus};
 use tokio::sync::Semaphore;
 
 use self::pod::watchers::Watchers;
 use skep_proto::chain;
 
 use crate::executor::files::Files;
-use crate::executor::{Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
+use crate::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
 use skep_runner::{Connection, Owner, RunError, Runner};
 
 /// What the executor works with.
@@ -153,6 +154,12 @@ impl NodeExecutor {
     }
 
     async fn connect(&self, unit: &TaskUnit) -> Result<Connection, ExecutorError> {
+        // An earlier process may have made it by other assignments, which must not prevent a restart.
+        if unit.spec.task.restarts_in_place
+            && let Some(sandbox) = self.runner.network.sandbox(Owner::Task(unit.task.id)).await
+        {
+            return Ok(Connection::Sandbox(sandbox));
+        }
         let mut open = Vec::new();
         for attachment in &unit.task.attachments {
             if !self.runner.network.is_internal(attachment.network).await.map_err(RunError::from)? {
@@ -211,7 +218,9 @@ impl Executor for NodeExecutor {
         let sent = self.files.arrived(&pod::contents::ids(unit.task.id, &unit.spec.task)).await;
         let mut expanded = self.expanded(unit, &sent)?;
         let mut held = Vec::new();
-        for spec in &mut expanded {
+        // A container that has run holds its image and has its sent files, so it needs no registry and no other node.
+        let new = if self.is_restartable(unit) { 0 } else { specs.len() };
+        for spec in expanded.iter_mut().take(new) {
             sent_files::place_copies(spec, self.node).await;
             held.extend(self.fetch_sent_files(unit, spec).await?);
         }
@@ -222,7 +231,7 @@ impl Executor for NodeExecutor {
             .into_iter()
             .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
             .collect::<Result<_, _>>()?;
-        let mut images = try_join_all(specs.iter().map(|spec| self.resolve_image(spec.into()))).await?;
+        let mut images = try_join_all(specs.iter().take(new).map(|spec| self.resolve_image(spec.into()))).await?;
         images.append(&mut held);
         self.mark_images(unit).await;
         let connection = match unit.spec.task.connects_at_start() {
@@ -262,6 +271,9 @@ impl Executor for NodeExecutor {
     async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
         // Another process may have created the containers.
         self.connect_at_start(unit).await?;
+        if unit.spec.task.restarts_in_place {
+            self.runner.containers.change_intent(unit.container_id(0), |_| Some(Intent::Policy));
+        }
         self.start_next(unit).await.map_err(|error| match self.has_lost_network(unit) {
             // The next observation finds the task interrupted.
             true => ExecutorError::Temporary(error.into_reason()),
@@ -278,6 +290,14 @@ impl Executor for NodeExecutor {
 
     async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError> {
         self.wait_for_change(unit, seen).await
+    }
+
+    async fn restart(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        self.restart_in_place(unit).await
+    }
+
+    async fn wait_for_request(&self, unit: &TaskUnit, seen: Cause) {
+        self.wait_for_other_intent(unit, seen).await;
     }
 
     async fn accepts(&self, task: TaskId, port: u16) -> bool {
@@ -300,6 +320,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
+        self.runner.containers.change_intent(ContainerId::of_task(task, 0), |_| None);
         self.prepared().remove(&task);
         self.live_pods().remove(&task);
         self.watchers.forget_task(task);

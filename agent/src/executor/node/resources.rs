@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{Container, ContainerStatus};
 
 /// Start of the variable's name, before the kind of the resource (Docker).
@@ -20,14 +21,14 @@ pub struct InUse {
 }
 
 /// The resources that tasks of the node use, as (variable, name).
-pub fn used(containers: &[Container]) -> BTreeSet<(String, String)> {
+pub fn used(containers: &[Container], may_restart: impl Fn(ContainerId) -> bool) -> BTreeSet<(String, String)> {
     let is_using = |c: &&Container| {
         let is_over = match c.state.status {
             ContainerStatus::Exited | ContainerStatus::Dead | ContainerStatus::Removing => true,
             ContainerStatus::Created => !c.state.error.is_empty(),
             ContainerStatus::Running | ContainerStatus::Paused | ContainerStatus::Restarting => false,
         };
-        c.config.task.is_some() && !is_over
+        c.config.task.is_some() && (!is_over || may_restart(c.config.id))
     };
     let lines = containers.iter().filter(is_using).flat_map(|c| &c.config.spec.env);
     let variables = lines.filter_map(|line| line.split_once('=')).filter(|(name, _)| name.starts_with(PREFIX));

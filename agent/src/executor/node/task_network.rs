@@ -33,7 +33,7 @@ impl NodeExecutor {
     pub(super) async fn connect_at_start(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         let connection = match unit.spec.task.shared_network() {
             Some(service) => {
-                let found = self.joined(unit).or_else(|| self.container_of(service));
+                let found = self.joined(unit).or_else(|| self.container_of(service)).filter(|id| self.is_running(*id));
                 Connection::Container(found.ok_or_else(|| ExecutorError::Temporary(no_task_of(service)))?)
             }
             None if unit.spec.task.has_fixed_address() => self.connect(unit).await?,
@@ -67,12 +67,21 @@ impl NodeExecutor {
 
     /// Whether the task whose network it has joined has ended. The namespace then has no links.
     pub(super) fn has_lost_network(&self, unit: &TaskUnit) -> bool {
-        self.joined(unit).is_some_and(|other| !self.runner.containers.inspect(other).is_ok_and(|found| runs(&found)))
+        self.joined(unit).is_some_and(|other| !self.is_running(other) && self.runner.containers.intent(other).is_none())
+    }
+
+    fn is_running(&self, id: ContainerId) -> bool {
+        self.runner.containers.inspect(id).is_ok_and(|found| runs(&found))
     }
 
     /// Resolves when [`Self::has_lost_network`] may have changed.
     pub(super) fn network_end(&self, unit: &TaskUnit) -> Option<BoxFuture<'static, ()>> {
-        let end = self.runner.containers.wait(self.joined(unit)?, WaitCondition::NotRunning);
+        let (containers, other) = (self.runner.containers.clone(), self.joined(unit)?);
+        if containers.intent(other).is_some() {
+            // Its sandbox outlasts its restarts.
+            return Some(async move { containers.wait_for_intent(other, |intent| intent.is_none()).await }.boxed());
+        }
+        let end = containers.wait(other, WaitCondition::NotRunning);
         Some(end.map_or_else(|_| std::future::ready(()).boxed(), |end| end.map(drop).boxed()))
     }
 }

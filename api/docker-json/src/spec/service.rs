@@ -320,6 +320,7 @@ fn read_task(task: json::TaskSpec) -> Result<TaskSpec, RequestError> {
         runtime,
         pod,
         pre_deploy,
+        restarts_in_place,
     } = task;
     if !["", "container"].contains(&runtime.as_str()) {
         return Err(RequestError::not_supported(format!("the task runtime {runtime}")));
@@ -340,6 +341,7 @@ fn read_task(task: json::TaskSpec) -> Result<TaskSpec, RequestError> {
         log_driver: log_driver.map(|json::Driver { name, options }| Driver { name, options }),
         force_update,
         pre_deploy,
+        restarts_in_place,
     })
 }
 
@@ -363,6 +365,7 @@ pub fn show_task(task: &TaskSpec) -> json::TaskSpec {
         force_update: task.force_update,
         pod: pod::show(task),
         pre_deploy: task.pre_deploy.clone(),
+        restarts_in_place: task.restarts_in_place,
         ..Default::default()
     }
 }

@@ -150,6 +150,9 @@ pub struct TaskSpec {
     /// skep's extension.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pre_deploy: Vec<skep_proto::model::release::PreDeployStep>,
+    /// skep's extension.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub restarts_in_place: bool,
 }
 
 impl TaskSpec {

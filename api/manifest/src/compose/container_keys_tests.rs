@@ -139,6 +139,32 @@ fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
 }
 
 #[test]
+fn a_service_gets_the_life_cycle_of_compose_only_with_new_tasks() {
+    let current = |observed| Observed { can_restart_in_place: true, ..observed };
+    let planned =
+        |keys: &str, observed: &Observed| plan(&wanted(&format!("services: {{a: {{{keys}}}}}")), observed, PRUNE);
+    let is = |plan: Plan, is_in_place: bool, condition: Option<&str>| {
+        let task = written(&plan)["TaskTemplate"].clone();
+        assert_eq!(
+            (task["RestartsInPlace"] == true, task["RestartPolicy"]["Condition"].as_str()),
+            (is_in_place, condition)
+        );
+    };
+    let first = wanted("services: {a: {image: x}}");
+    let earlier = current(applied(&first, Observed::default()));
+    assert_eq!(plan(&first, &earlier, PRUNE).to_string(), "stack demo: no changes\n");
+    is(planned("image: x, scale: 2", &earlier), false, Some("on-failure"));
+    is(planned("image: y", &earlier), true, Some("none"));
+    assert!(planned("image: y", &earlier).to_string().contains("service demo_a gets Compose's life cycle"));
+
+    let later = current(applied(&first, current(Observed::default())));
+    assert_eq!(plan(&first, &later, PRUNE).to_string(), "stack demo: no changes\n");
+    is(planned("image: x, scale: 2", &later), true, Some("none"));
+    is(planned("image: x, restart: always", &later), true, None);
+    is(planned("image: x, deploy: {restart_policy: {condition: none}}", &later), false, Some("none"));
+}
+
+#[test]
 fn a_plan_shows_routes_guards_and_schedules_and_no_variable() {
     let text = |password: &str| {
         format!(

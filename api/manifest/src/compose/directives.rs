@@ -1,6 +1,6 @@
-//! Reads what a Compose file says about the apply itself: profiles, pulls, and the absence of a restart policy.
+//! Reads what a Compose file says about the apply itself: profiles, pulls, and life cycles.
 
-use skep_plan::directives::{Directives, Pull};
+use skep_plan::directives::{Directives, LifeCycle, Pull};
 use skep_proto::units::parse_duration;
 
 use super::service::service_name;
@@ -22,6 +22,15 @@ pub fn read(declared: &[Entry], services: &[StackService], inactive: &[String], 
         let name = &service.spec.annotations.name;
         if let Some(seconds) = word("pull_policy").and_then(pull_period) {
             directives.pulls.insert(name.clone(), Pull::After(seconds));
+        }
+        if !service.spec.mode.is_job() {
+            let policy = entry.value.get("deploy").and_then(|deploy| deploy.get("restart_policy"));
+            let life_cycle = match (policy, word("restart")) {
+                (Some(_), _) => LifeCycle::Swarm,
+                (None, Some(_)) => LifeCycle::Compose,
+                (None, None) => LifeCycle::ComposeDefault,
+            };
+            directives.life_cycles.insert(name.clone(), life_cycle);
         }
         if word("restart").is_none() && service.spec.task.restart.is_none() && !service.spec.mode.is_job() {
             directives.default_restart.insert(name.clone());

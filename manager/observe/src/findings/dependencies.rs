@@ -6,6 +6,7 @@ use skep_proto::model::dependency::{self, Dependency};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::release::PreDeployRun;
+use skep_proto::model::status::Reason;
 use skep_proto::model::{ServiceMode, Task, TaskState};
 
 use super::about_service;
@@ -91,7 +92,13 @@ fn is_met(other: &ServiceOverview, dependency: &Dependency) -> bool {
     let is_current = |task: &Task| task.spec_version == other.service.iteration();
     let is_done = |task: &Task| is_current(task) && task.status.state == TaskState::Complete;
     let is_up = |task: &Task| {
-        is_live(task) && task.status.state == TaskState::Running && (is_current(task) || other.is_paused())
+        let runs = task.status.state == TaskState::Running;
+        let holds = match task.in_place() {
+            Some(_) if dependency.condition == dependency::Condition::Healthy => task.is_ready(),
+            Some(_) => runs || matches!(task.status.reason, Some(Reason::Unhealthy { .. })),
+            None => runs,
+        };
+        is_live(task) && holds && (is_current(task) || other.is_paused())
     };
     other.service.release.is_some_and(|release| release.has_completed)
         || match dependency.condition {

@@ -24,7 +24,12 @@ pub fn summary(task: &Task) -> String {
 
 /// Why a task ended.
 pub fn end_of(task: &Task) -> String {
-    match (&task.status.reason, task.status.exit_code) {
+    let exit_code = match (&task.status.reason, task.in_place()) {
+        (Some(Reason::Exited { exit_code, .. }), _) => task.status.exit_code.or(Some(*exit_code)),
+        (None, Some(status)) => status.last_crash().map(|run| run.exit_code),
+        _ => task.status.exit_code,
+    };
+    match (&task.status.reason, exit_code) {
         (Some(reason), _) if reason.is_out_of_memory() => "out of memory".into(),
         (Some(Reason::NotListening { port, .. }), _) => format!("nothing listened on port {port}"),
         (_, Some(137)) => "killed (exit code 137)".into(),

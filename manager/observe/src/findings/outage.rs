@@ -120,6 +120,9 @@ fn should_run(overview: &Overview, service: &ServiceOverview) -> bool {
     let spec = &service.service.spec;
     let restart = spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default();
     let tasks = &**service.tasks;
+    if tasks.iter().any(is_live) && tasks.iter().filter(|task| is_live(task)).all(Task::is_stopped) {
+        return false;
+    }
     let is_wanted = match spec.mode {
         ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => return tasks.iter().any(is_live),
         ServiceMode::Replicated { replicas } => replicas > 0,
@@ -188,7 +191,12 @@ fn served_until(overview: &Overview, service: &ServiceOverview, task: &Task) -> 
         TaskState::Failed => life > LONG_LIFE,
         state => state == TaskState::Shutdown,
     };
-    (is_stopping || has_worked).then_some(task.meta.updated_at)
+    // A single restart in place begins an outage, and a series of them is one.
+    let was_ready = task.status.state == TaskState::Running
+        && task.in_place().is_some_and(|status| {
+            status.last_runs().all(|(_, run)| status.ends() < ATTEMPTS || run.finished_at.since(run.started_at) > GRACE)
+        });
+    (is_stopping || has_worked || was_ready).then_some(task.meta.updated_at)
 }
 
 /// For the end of a sentence.

@@ -13,7 +13,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, about_service, dependencies, outage, placement, routes, volumes};
+use super::{Outputs, about_service, dependencies, in_place, outage, placement, routes, volumes};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -26,7 +26,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
     let outage = recovering(overview, service).or_else(|| outage::find(overview, service));
     let candidates = [
         unplaced(overview, service),
-        failing(overview, service, outputs),
+        in_place::find(overview, service, outputs).or_else(|| failing(overview, service, outputs)),
         dependencies::find(overview, service),
         outage_or_update(outage, stopped_update(overview, service)),
     ];
@@ -61,6 +61,9 @@ fn outage_or_update(outage: Option<Finding>, update: Option<Finding>) -> Option<
 
 /// The newest failed task of a service that is failing, if it ran at all.
 pub fn failed_to_read(service: &ServiceOverview) -> Option<&Task> {
+    if let Some(task) = in_place::failing_task(service) {
+        return Some(task);
+    }
     let is_failing = service.slots.iter().any(|slot| slot.condition == Condition::Failing);
     let last = (is_failing || service.condition == Condition::Failing).then(|| newest_failure(service))??;
     (last.status.state == TaskState::Failed && last.node.is_some()).then_some(last)
@@ -71,7 +74,11 @@ fn newest_failure(service: &ServiceOverview) -> Option<&Task> {
 }
 
 fn failures(service: &ServiceOverview) -> impl Iterator<Item = &Task> {
-    service.tasks.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing)
+    // A task that restarts in place is shut down with the reason of its failure.
+    let was_failing = |task: &Task| {
+        task.spec.restarts_in_place && task.status.state == TaskState::Shutdown && task.status.reason.is_some()
+    };
+    service.tasks.iter().filter(move |task| Condition::of(task.status.state) == Condition::Failing || was_failing(task))
 }
 
 fn unplaced(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use skep_proto::model::status::{ContainerRun, Reason};
 use skep_proto::model::{NodeId, Task, TaskState, Timestamp, release};
 
 use super::{Condition, Tasks};
@@ -34,6 +35,16 @@ pub fn is_live(task: &Task) -> bool {
     task.desired <= TaskState::Running && !task.status.state.is_terminal()
 }
 
+/// Whether the container of a task that restarts in place has a fault, or has not run for long since several crashes.
+fn fails_in_place(task: &Task, now: Timestamp) -> bool {
+    let Some(status) = task.in_place() else { return false };
+    let is_first_crash = status.ends() <= 1 && matches!(task.status.reason, Some(Reason::Exited { .. }));
+    let is_recent = |run: ContainerRun| now.since(run.finished_at) < RECENT && now.since(task.meta.updated_at) < STABLE;
+    let is_short = |run: &ContainerRun| run.finished_at.since(run.started_at) < RECENT;
+    (task.status.reason.is_some() && !is_first_crash)
+        || (status.ends() > 1 && status.last_crash().filter(is_short).is_some_and(is_recent))
+}
+
 /// Whether the slots of these tasks stay as they are at `now`.
 pub fn is_settled(tasks: &Tasks, now: Timestamp) -> bool {
     tasks.last_failure.is_none_or(|at| now.since(at) >= RECENT)
@@ -58,6 +69,9 @@ pub fn of_service(tasks: &Tasks, nodes: &HashMap<NodeId, usize>, wanted: bool, n
         let live: Vec<usize> = (0..place.len()).filter(|i| is_live(&place[*i])).collect();
         for i in &live {
             let condition = match Condition::of(place[*i].status.state) {
+                _ if place[*i].is_stopped() => Condition::Off,
+                _ if fails_in_place(&place[*i], now) => Condition::Failing,
+                Condition::Running if place[*i].in_place().is_some() && !place[*i].is_ready() => Condition::Starting,
                 Condition::Starting if is_stuck(&place[*i]) => Condition::Failing,
                 condition => condition,
             };

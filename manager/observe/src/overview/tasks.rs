@@ -31,7 +31,8 @@ impl Tasks {
             tasks.reserved.extend(reserved.map(|(node, reserved)| (node, reserved.nano_cpus, reserved.memory)));
         }
         let failed = all.iter().filter(|task| Condition::of(task.status.state) == Condition::Failing);
-        Self { last_failure: failed.map(|task| task.status.at).max(), all, ..tasks }
+        let crashes = all.iter().filter_map(|task| Some(task.in_place()?.last_crash()?.finished_at));
+        Self { last_failure: failed.map(|task| task.status.at).chain(crashes).max(), all, ..tasks }
     }
 
     pub(super) fn is_current(&self, state: &dyn ClusterState, service: ServiceId) -> bool {

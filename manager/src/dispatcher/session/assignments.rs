@@ -275,7 +275,7 @@ impl AssignmentSet {
             let own = self.spec_of.iter().take(if dirty.services.is_empty() { 0 } else { usize::MAX });
             let of_changed = own.filter(|(_, key)| dirty.services.contains(&key.service));
             let starting = of_changed.filter_map(|(handle, _)| view.task_at(*handle));
-            tasks.extend(starting.filter(|task| task.state < TaskState::Running).map(|task| (task.handle, Some(task))));
+            tasks.extend(starting.filter(|task| derive::may_start(view, task)).map(|task| (task.handle, Some(task))));
         }
         if !tasks.is_empty() {
             self.renew_logins(view, out);

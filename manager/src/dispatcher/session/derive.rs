@@ -47,19 +47,25 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
 
 /// Routes may change without a new spec, so they are read from the service and not from the task's spec.
 fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
-    let service = view.service(task.service.filter(|_| task.state < TaskState::Running)?)?;
+    let service = view.service(task.service.filter(|_| may_start(view, task))?)?;
     if service.spec_version == task.spec_version {
         // A new service has no update, and may have taken its ports from one that was renamed.
         let is_updating = service
             .update_status
             .as_ref()
             .map_or(service.previous.is_none(), |status| status.state == UpdateState::Updating);
-        return AwaitedPorts::of(&service.spec, is_updating);
+        return AwaitedPorts::of(&service.spec, is_updating && task.state < TaskState::Running);
     }
     AwaitedPorts::of(
         &service.previous.as_ref().filter(|previous| previous.spec_version == task.spec_version)?.spec,
         false,
     )
+}
+
+/// Whether its container has a start before it, or is starting.
+pub fn may_start(view: &dyn ClusterView, task: &TaskFacts) -> bool {
+    let restarts = || task.service.and_then(|id| view.service(id)).is_some_and(|own| own.spec.task.restarts_in_place);
+    task.state < TaskState::Running || (task.state == TaskState::Running && restarts())
 }
 
 /// Whether a change of a task only records progress that its node has reported.
@@ -125,7 +131,9 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
             && !is_step
             && view.node(node).is_none_or(|node| !node.unready().contains(&task.id)),
         is_canary: false,
-        is_starting: (task.state, task.desired) == (TaskState::Starting, TaskState::Running)
+        is_starting: task.state >= TaskState::Starting
+            && task.desired == TaskState::Running
+            && may_start(view, task)
             && !is_step
             && is_reachable_early(view, task),
     })
@@ -133,7 +141,8 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
 
 fn is_reachable_early(view: &dyn ClusterView, task: &TaskFacts) -> bool {
     task.service.and_then(|id| view.service(id)).is_some_and(|service| {
-        service.spec.annotations.labels.get(skep_proto::labels::REACHABLE_LABEL).is_some_and(|when| when == "started")
+        let label = service.spec.annotations.labels.get(skep_proto::labels::REACHABLE_LABEL);
+        label.map_or(service.spec.task.restarts_in_place, |when| when == "started")
     })
 }
 

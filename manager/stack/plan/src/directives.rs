@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::digest::Digest;
-use skep_proto::model::ServiceSpec;
-use skep_proto::model::task::RestartCondition;
 
 use super::variables::VariableUse;
-use super::{Field, Fields, Observed, Plan, Step, Wanted};
+use super::{Field, Observed, Plan, Step, Wanted};
 
 /// Services have their names in the cluster. An earlier manager ignores all of this.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -19,15 +17,30 @@ pub struct Directives {
     pub inactive: BTreeSet<String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pulls: BTreeMap<String, Pull>,
-    /// Services whose file has no restart policy. They are restarted after failures only.
+    /// Services whose file has no restart policy. With Swarm's life cycle they are restarted after failures.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub default_restart: BTreeSet<String>,
+    /// A service without an entry gets Swarm's when its tasks are replaced next.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub life_cycles: BTreeMap<String, LifeCycle>,
     /// `None` where it is not known, as in the revisions of 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub variables: Option<VariableUse>,
     /// The builds of a deployment from git, by service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Built>,
+}
+
+/// What follows the end of a service's container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LifeCycle {
+    /// The managers replace its task, by `deploy.restart_policy`.
+    Swarm,
+    /// Its node restarts it, by `restart`.
+    Compose,
+    /// The same without `restart`, which means `no`.
+    ComposeDefault,
 }
 
 /// An image, and what it was built from.
@@ -59,6 +72,7 @@ impl Directives {
     pub(super) fn remembered(&self) -> Self {
         Self {
             default_restart: self.default_restart.clone(),
+            life_cycles: self.life_cycles.clone(),
             variables: self.variables.as_ref().map(VariableUse::remembered),
             builds: self.builds.clone(),
             ..Self::default()
@@ -72,35 +86,8 @@ impl Directives {
     }
 }
 
-/// The spec with the default policy, if `of` gives it that. A running service that is restarted after every exit, as
-/// earlier releases had it, keeps that until its tasks are replaced for another reason.
-pub(super) fn with_default_restart(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
-    let restarts_always = |seen: &super::ServiceSeen| {
-        seen.spec.task.restart.as_ref().is_none_or(|policy| policy.condition == RestartCondition::Any)
-    };
-    let mut spec = spec.clone();
-    if of.directives.default_restart.contains(name) && !observed.services.get(name).is_some_and(restarts_always) {
-        spec.task.restart.get_or_insert_default().condition = RestartCondition::OnFailure;
-    }
-    spec
-}
-
 impl Plan {
-    /// Gives the default policy to services whose tasks are replaced anyway.
-    pub(super) fn default_restarts(&mut self, wanted: &Wanted) {
-        for step in &mut self.steps {
-            let Step::ChangeService { name, spec, fields, .. } = step else { continue };
-            let has_none = spec.task.restart.is_none();
-            if has_none && wanted.directives.default_restart.contains(name) && fields.iter().any(Field::replaces_tasks)
-            {
-                let before = Fields::of(spec);
-                spec.task.restart.get_or_insert_default().condition = RestartCondition::OnFailure;
-                fields.extend(before.diff(&Fields::of(spec)));
-            }
-        }
-    }
-
-    /// Starts services again that have failed and whose policy allows no restart, as `docker compose up` does.
+    /// Starts services again that were stopped or have failed for good, as `docker compose up` does.
     pub(super) fn start_stopped(&mut self, wanted: &Wanted, observed: &Observed) {
         let is_of_compose = |name: &&String| wanted.checkout.as_ref().is_some_and(|of| of.services.contains_key(*name));
         for name in observed.stopped.iter().filter(is_of_compose) {
@@ -115,8 +102,7 @@ impl Plan {
                 spec.task.force_update = seen.spec.task.force_update.wrapping_add(1);
                 fields.push(Field::forced_update(seen.spec.task.force_update, spec.task.force_update));
             }
-            self.notes
-                .push(format!("service {name} has failed and is not restarted by its policy: it is started again"));
+            self.notes.push(format!("service {name} was stopped or has failed: it is started again"));
         }
     }
 }

@@ -12,6 +12,7 @@ mod describe;
 pub mod directives;
 mod follow;
 mod images;
+mod life_cycle;
 mod memory;
 mod merge;
 mod namespaces;
@@ -177,7 +178,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     plan.files(wanted, observed);
     plan.namespaces(wanted, observed);
     for (name, spec) in &wanted.services {
-        let spec = with_names(&directives::with_default_restart(name, spec, wanted, observed), &plan.names);
+        let spec = with_names(&life_cycle::with_life_cycle(name, spec, wanted, observed), &plan.names);
         match observed.services.get(name) {
             Some(seen) => plan.change(&spec, seen, wanted, observed, how),
             None => plan.create(name, spec, observed),
@@ -198,7 +199,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
             }
         }
     }
-    plan.default_restarts(wanted);
+    plan.change_life_cycles(wanted, observed);
     plan.start_stopped(wanted, observed);
     plan.removals(wanted, observed, how.prune);
     plan.unused_namespaces(wanted, observed);

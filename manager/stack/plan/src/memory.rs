@@ -16,6 +16,8 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
         checkout: None,
         ..wanted.resolved(&plan.names)
     };
+    // A return to this revision must not change the life cycle that a service had in it.
+    whole.directives.life_cycles.retain(|name, _| plan.restarts_in_place(name, observed));
     let is_removed = |kind: &str, name: &str| {
         plan.steps.iter().any(|step| match step {
             Step::RemoveService { name: gone, .. } => kind == "service" && gone == name,
@@ -31,6 +33,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
             whole.services.insert(name.clone(), plan.followed.get(name).unwrap_or(spec).clone());
             whole.origins.extend(origin("service", name, last));
             whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
+            whole.directives.life_cycles.extend(last.directives.life_cycles.get(name).map(|own| (name.clone(), *own)));
             whole.directives.builds.extend(last.directives.builds.get(name).map(|built| (name.clone(), built.clone())));
             super::variables::keep(name, (last, wanted), &mut whole);
             if !plan.followed.contains_key(name) {

@@ -6,7 +6,7 @@ use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::{ServiceSpec, route};
 
-use super::directives::with_default_restart;
+use super::life_cycle::with_life_cycle;
 use super::{Drift, Field, Fields, How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl};
 
 /// The fields in which a service differs from its files.
@@ -62,7 +62,7 @@ impl Plan {
 impl Differences {
     fn of(wanted: &ServiceSpec, seen: &ServiceSpec, files: &Wanted, observed: &Observed, how: How) -> Self {
         let name = &wanted.annotations.name;
-        let of_last = |last: &Wanted| Some(with_default_restart(name, last.services.get(name)?, last, observed));
+        let of_last = |last: &Wanted| Some(with_life_cycle(name, last.services.get(name)?, last, observed));
         let last = observed.last.as_ref().and_then(of_last);
         let names_platforms = last.iter().chain([wanted]).any(|spec| !spec.task.placement.platforms.is_empty());
         let mut found = Self { names_platforms, ..Self::default() };

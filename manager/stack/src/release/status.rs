@@ -107,6 +107,8 @@ fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
     };
     if let Some(reason) = &task.status.reason {
         Some(reason.to_string())
+    } else if task.is_stopped() {
+        Some("its container was stopped".to_owned())
     } else if task.desired == TaskState::Ready {
         Some(format!("waits for {}", service.spec.annotations.labels.get(DEPENDS_ON_LABEL)?.replace(',', ", ")))
     } else if task.status.state == TaskState::Starting {
@@ -119,7 +121,9 @@ fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
 
 /// A short reason for the end of a failed task.
 pub fn end_of(task: &Task) -> String {
-    match (&task.status.reason, task.status.exit_code) {
+    let crash = task.in_place().and_then(|status| status.last_crash()).map(|run| run.exit_code);
+    match (&task.status.reason, task.status.exit_code.or(crash)) {
+        (Some(Reason::Exited { exit_code, .. }), _) if *exit_code != 0 => format!("exited with {exit_code}"),
         (None | Some(Reason::Exited { .. }), Some(code)) if code != 0 => format!("exited with {code}"),
         _ => task.status.error(),
     }

@@ -103,6 +103,8 @@ codes! {
         ServiceCannotStart(Service): "failed",
         /// A task has failed, or tasks keep failing.
         ServiceCrashing(Service): "failed",
+        /// A container fails its health check, and keeps running.
+        ServiceUnhealthy(Service): "failed; warning while a task serves",
         /// Tasks have waited a minute for a condition of `depends_on`.
         ServiceAwaitsDependency(Service): "failed; warning while a task serves",
         /// A service that should run has had no ready task for a minute, and no other code says why.

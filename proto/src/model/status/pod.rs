@@ -20,6 +20,8 @@ pub enum PodPhase {
     Unready,
     /// A container has ended, and waits for its restart.
     BackingOff,
+    /// A client has stopped the container of a task that restarts in place. Since cluster version 16.
+    Stopped,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -72,6 +74,17 @@ impl PodStatus {
         }
     }
 
+    /// The latest run after which a container was, or will be, restarted, unless it was a success.
+    pub fn last_crash(&self) -> Option<ContainerRun> {
+        self.last_runs().map(|(_, run)| run).find(|run| run.exit_code != 0)
+    }
+
+    /// The number of restarts, with one that is pending.
+    pub fn ends(&self) -> usize {
+        let restarts: usize = self.containers.iter().map(|container| container.restarts as usize).sum();
+        restarts + usize::from(self.phase == PodPhase::BackingOff)
+    }
+
     /// The containers that are restarted within this task, by index, with their last runs.
     pub fn last_runs(&self) -> impl Iterator<Item = (usize, ContainerRun)> + '_ {
         self.containers.iter().enumerate().filter_map(|(index, container)| Some((index, container.last_run?)))
@@ -85,7 +98,7 @@ impl From<PodPhase> for PodStatus {
 }
 
 impl PodPhase {
-    pub const ALL: [Self; 4] = [Self::Ready, Self::Initializing, Self::Unready, Self::BackingOff];
+    pub const ALL: [Self; 5] = [Self::Ready, Self::Initializing, Self::Unready, Self::BackingOff, Self::Stopped];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -93,6 +106,7 @@ impl PodPhase {
             Self::Initializing => "initializing",
             Self::Unready => "not ready",
             Self::BackingOff => "waiting for a restart",
+            Self::Stopped => "stopped",
         }
     }
 }

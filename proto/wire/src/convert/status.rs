@@ -94,7 +94,7 @@ choice!(Filter {
     HostPaths,
 });
 record!(PodStatus { phase, containers });
-choice!(PodPhase { Ready, Initializing, Unready, BackingOff });
+choice!(PodPhase { Ready, Initializing, Unready, BackingOff, Stopped });
 record!(PodContainerStatus { state, is_started, is_ready, restarts, last_run, message });
 variants! { PodContainerState in pod_container_state:
     Waiting {}

@@ -224,7 +224,9 @@ structs! {
     PortConfig { name, protocol, target, published, mode, address }
     Endpoint { spec, ports, virtual_ips }
     VirtualIp { network, address }
-    TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update, pre_deploy }
+    TaskSpec {
+        containers, resources, restart, placement, networks, log_driver, force_update, pre_deploy, restarts_in_place
+    }
     Resources { limits, reservations }
     Limits { nano_cpus, memory, pids }
     Reservations { nano_cpus, memory, generic }
@@ -374,7 +376,7 @@ enums! {
     Protocol { Tcp, Udp, Sctp }
     PublishMode { Ingress, Host }
     Role { Main, Init, Sidecar }
-    PodPhase { Ready, Initializing, Unready, BackingOff }
+    PodPhase { Ready, Initializing, Unready, BackingOff, Stopped }
     ProjectionKind { Text, Data, Token, Roots }
     Operator { In, NotIn, Exists, Absent, Greater, Less }
     Pull { Always, IfNotPresent, Never }

@@ -8,7 +8,17 @@ use skep_proto::model::task::{
 };
 use skep_proto::model::{TaskSpec, TaskState};
 
-record!(TaskSpec { containers, resources, restart, placement, networks, log_driver, force_update, pre_deploy });
+record!(TaskSpec {
+    containers,
+    resources,
+    restart,
+    placement,
+    networks,
+    log_driver,
+    force_update,
+    pre_deploy,
+    restarts_in_place
+});
 record!(Resources { limits, reservations });
 record!(Limits { nano_cpus, memory, pids });
 record!(Reservations { nano_cpus, memory, generic });

@@ -1,4 +1,5 @@
-//! A task is one attempt: its states only move forward, and its containers start once, on its own node.
+//! A task is one attempt: its states only move forward, and its containers start once, on its own node, unless
+//! they restart in place.
 
 use std::collections::BTreeSet;
 
@@ -33,6 +34,7 @@ impl Invariant for OneStart {
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         // An old disk does not know what was started since, and a node forgets it when it begins to leave.
         if let Deed::Started(unit) = deed
+            && !unit.spec.task.restarts_in_place
             && !world.restored.contains(&machine.name)
             && !world.has_left(&machine.name)
         {

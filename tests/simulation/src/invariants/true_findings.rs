@@ -34,7 +34,7 @@ const RETURN: Duration = Duration::from_secs(2);
 const HEALED: Duration = Duration::from_secs(20);
 
 /// The codes that say that tasks of a service do not run.
-const OUTAGE: [Code; 10] = [
+const OUTAGE: [Code; 11] = [
     Code::ServiceUnplaced,
     Code::ServiceVolumeUnavailable,
     Code::ServiceVolumeRecovering,
@@ -42,6 +42,7 @@ const OUTAGE: [Code; 10] = [
     Code::ServiceBindSourceMissing,
     Code::ServiceCannotStart,
     Code::ServiceCrashing,
+    Code::ServiceUnhealthy,
     Code::ServiceAwaitsDependency,
     Code::ServiceNotRunning,
     Code::ServiceMayNotBeRunning,

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::files::Files;
-use skep_agent::executor::{Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
+use skep_agent::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
 use skep_proto::model::session::FileId;
 use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{HealthStatus, TaskId, TaskSpec};
@@ -141,11 +141,13 @@ impl Runtime {
     }
 
     pub fn kill(&self, task: TaskId) {
-        self.node.end(task, Exit { code: 137, ..Exit::default() });
+        self.node.end(task, Exit { code: 137, cause: Some(Cause::Exited), ..Exit::default() });
     }
 
     pub fn power_off(&self) {
-        self.present().into_iter().for_each(|task| self.kill(task));
+        self.present()
+            .into_iter()
+            .for_each(|task| self.node.end(task, Exit { code: 255, cause: Some(Cause::Reboot), ..Exit::default() }));
     }
 
     /// They were on a disk that is replaced.
@@ -167,8 +169,8 @@ impl Runtime {
         for (id, (unit, _)) in inner.running.iter().filter(|(_, (_, since))| sys::elapsed() >= *since + WARM_UP) {
             let is_starting = self.health(*id) == Some(Some(HealthStatus::Starting));
             match Program::of(&unit.spec.task) {
-                Program::Completes => self.node.end(*id, Exit::default()),
-                Program::Crashes => self.node.end(*id, Exit { code: 1, ..Exit::default() }),
+                Program::Completes => self.node.end(*id, Exit { cause: Some(Cause::Exited), ..Exit::default() }),
+                Program::Crashes => self.node.end(*id, Exit { code: 1, cause: Some(Cause::Exited), ..Exit::default() }),
                 Program::WarmsUp if is_starting => self.node.set_health(*id, HealthStatus::Healthy),
                 Program::NeverHealthy if is_starting => self.node.set_health(*id, HealthStatus::Unhealthy),
                 _ => {}
@@ -262,6 +264,18 @@ impl Executor for Runtime {
         let running = self.node.start(unit).await?;
         self.adopt(unit);
         Ok(Running { health: self.health(unit.task.id).flatten(), ..running })
+    }
+
+    async fn restart(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
+        let mounted = self.disk.mount(volumes_of(&unit.spec.task)).await;
+        let _mounted = mounted.ok_or_else(|| ExecutorError::temporary("a volume is sealed".into()))?;
+        if volumes_of(&unit.spec.task).any(|name| !self.volumes().contains(name)) {
+            return Err(ExecutorError::permanent("a volume is missing".into()));
+        }
+        lock(&self.inner).running.remove(&unit.task.id);
+        self.node.restart(unit).await?;
+        self.adopt(unit);
+        Ok(())
     }
 
     async fn wait(&self, unit: &TaskUnit, seen: Seen) -> Result<Containers, ExecutorError> {

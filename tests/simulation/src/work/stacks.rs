@@ -119,7 +119,8 @@ fn file(is_current: bool, may_break: bool, rng: &mut StdRng) -> serde_json::Valu
         let is_bad = may_break && rng.random_ratio(1, 6);
         specs::image(pick(if is_bad { &[Program::Crashes, Program::Missing] } else { good }, rng), rng)
     };
-    let mut services = json!({"web": {"image": image(&Program::GOOD, rng), "configs": ["settings"]}});
+    let mut services =
+        json!({"web": {"image": image(&Program::GOOD, rng), "configs": ["settings"], "restart": "on-failure"}});
     if rng.random() {
         services["worker"] = json!({"image": image(&Program::GOOD, rng), "restart": "always"});
     }
@@ -127,7 +128,7 @@ fn file(is_current: bool, may_break: bool, rng: &mut StdRng) -> serde_json::Valu
         let (db, storage) =
             (pick(&["db", "postgres"], rng), pick(&["./db", "./db", "./db", "./db", "./pg", "data"], rng));
         let program = specs::image(pick(&Program::GOOD, rng), rng);
-        services[db] = json!({"image": program, "volumes": [format!("{storage}:/data")]});
+        services[db] = json!({"image": program, "restart": "unless-stopped", "volumes": [format!("{storage}:/data")]});
         services["web"]["depends_on"] = json!({db: {"condition": "service_started"}});
         let migration = image(&[Program::Completes], rng);
         if rng.random() {

@@ -73,7 +73,7 @@ impl State {
         }
         if needs_task_link && !is_there(&links, &LinkKind::Task) {
             let node = self.addresses()?;
-            let address = self.next_free(Pool::of_tasks(&node))?;
+            let address = self.task_address(Pool::of_tasks(&node), spec.id.as_str())?;
             links.push(task_link(free_name(&links, LINK_PREFIX), address, node.gateway(), self.ipv6));
         }
         Ok(links)

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use skep_proto::model::TaskId;
 
 use crate::config::NodeAddresses;
 use crate::error::NetworkError;
@@ -130,8 +131,24 @@ impl State {
         Ok(address)
     }
 
+    /// A task that starts again after a reboot gets the address that the cluster knows, and no other sandbox takes it.
+    pub(crate) fn task_address(&mut self, pool: Pool<Ipv4Addr>, sandbox: &str) -> Result<Ipv4Addr, NetworkError> {
+        let (mut used, task) = (self.in_use(&pool), sandbox.parse().ok());
+        let own = task.and_then(|task: TaskId| Ipv4Addr::of(self.view.endpoints.get(&task)?.mesh?));
+        if let Some(own) = own.filter(|own| (pool.range.0..=pool.range.1).contains(own) && !used.contains(own)) {
+            return Ok(own);
+        }
+        let local = self.view.endpoints.values().filter(|endpoint| Some(endpoint.node) == self.identity.node);
+        used.extend(local.filter_map(|endpoint| Ipv4Addr::of(endpoint.mesh?)));
+        self.next_beside(pool, used)
+    }
+
     pub(crate) fn next_free<A: Address>(&mut self, pool: Pool<A>) -> Result<A, NetworkError> {
-        let mut used = self.in_use(&pool);
+        let used = self.in_use(&pool);
+        self.next_beside(pool, used)
+    }
+
+    fn next_beside<A: Address>(&mut self, pool: Pool<A>, mut used: BTreeSet<A>) -> Result<A, NetworkError> {
         used.insert(pool.gateway);
         let (first, last) = (pool.range.0.number(), pool.range.1.number());
         let cursor = self.cursors.get(&pool.name).copied().filter(|_| pool.order == Order::InTurn);

@@ -339,6 +339,7 @@ fn end_of(container: &Container) -> Option<Exit> {
         unhealthy,
         is_out_of_memory: state.oom_killed,
         is_interrupted: false,
+        cause: None,
         pod: None,
     })
 }

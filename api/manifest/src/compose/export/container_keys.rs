@@ -53,6 +53,15 @@ pub fn write(spec: &mut Value, out: &mut Value) {
     if !is_job && spec["TaskTemplate"]["RestartPolicy"].is_null() {
         out["restart"] = json!("always");
     }
+    if take(spec, "TaskTemplate.RestartsInPlace").is_some() {
+        let policy = take(spec, "TaskTemplate.RestartPolicy").unwrap_or_default();
+        out["restart"] = match (policy["Condition"].as_str(), policy["MaxAttempts"].as_u64()) {
+            (Some("none"), _) => json!("no"),
+            (Some("on-failure"), Some(most)) => json!(format!("on-failure:{most}")),
+            (Some("on-failure"), None) => json!("on-failure"),
+            _ => json!("always"),
+        };
+    }
 }
 
 /// Writes the driver options of an attachment.

@@ -1,0 +1,150 @@
+//! The whole agent with a node in memory, on a paused clock.
+
+use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::release::AwaitedPorts;
+use skep_proto::model::session::{AssignedTask, AssignmentChange, Assignments, ManagerMessage};
+use skep_proto::model::task::{RestartCondition, RestartPolicy};
+use skep_proto::model::view::EndpointView;
+use skep_proto::model::{TaskId, TaskState};
+use tokio::time::sleep;
+
+use super::*;
+use crate::executor::fake::Op;
+use crate::session::tests::World;
+use crate::test_support::{NODE, address, spec, task};
+
+const ID: TaskId = TaskId(1);
+const LONG: Duration = Duration::from_secs(90);
+
+fn world(condition: RestartCondition, max_attempts: Option<u64>) -> World {
+    let (world, mut spec) = (World::new(Duration::from_millis(10)), Arc::unwrap_or_clone(spec()));
+    spec.task.restarts_in_place = true;
+    spec.task.restart = Some(RestartPolicy { condition, max_attempts, ..RestartPolicy::default() });
+    spec.task.containers[0].mounts.push(Mount {
+        kind: MountKind::Volume,
+        source: "data".into(),
+        target: "/data".into(),
+        read_only: false,
+        consistency: String::new(),
+        bind: None,
+        volume: None,
+        tmpfs: None,
+    });
+    world.managers.inner().spec = Some(Arc::new(spec));
+    world
+}
+
+async fn running(condition: RestartCondition, max_attempts: Option<u64>) -> World {
+    let world = world(condition, max_attempts);
+    world.managers.assign(task(1, TaskState::Running));
+    sleep(LONG).await;
+    world
+}
+
+async fn end(world: &World, code: i32, cause: Cause) {
+    world.node.end(ID, Exit { code, cause: Some(cause), ..Exit::default() });
+    sleep(LONG).await;
+}
+
+async fn send(world: &World, change: AssignmentChange) {
+    world.managers.change(|inner| {
+        let set = Assignments { index: inner.index, changes: vec![change], ..Assignments::default() };
+        inner.broadcast.push(ManagerMessage::Assignments(set));
+    });
+    sleep(LONG).await;
+}
+
+fn lose_managers(world: &World) {
+    world.managers.change(|inner| inner.down.extend([address(1), address(2)]));
+}
+
+/// State, phase, and the number of starts.
+fn reported(world: &World) -> (TaskState, PodPhase, u32) {
+    let status = world.managers.inner().last[&ID].clone();
+    (status.state, status.pod.unwrap().phase, world.node.starts()[&ID])
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_policy_decides_on_restarts_without_a_manager() {
+    use RestartCondition::{Any, OnFailure};
+    for (condition, most, code, state, starts) in [
+        (Any, None, 0, TaskState::Running, 4),
+        (OnFailure, None, 1, TaskState::Running, 4),
+        (OnFailure, None, 0, TaskState::Complete, 1),
+        (OnFailure, Some(2), 1, TaskState::Failed, 3),
+        (RestartCondition::None, None, 1, TaskState::Failed, 1),
+    ] {
+        let world = running(condition, most).await;
+        lose_managers(&world);
+        for _ in 0..3 {
+            end(&world, code, Cause::Exited).await;
+        }
+        assert_eq!(world.node.starts()[&ID], starts, "{condition:?} {most:?} {code}");
+        world.managers.change(|inner| inner.down.clear());
+        sleep(LONG).await;
+        assert_eq!(world.managers.observed(1), Some(state));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stop_outlasts_the_daemon() {
+    let mut world = running(RestartCondition::Any, None).await;
+    end(&world, 137, Cause::Stopped).await;
+    world.crash().await;
+    world.start();
+    sleep(LONG).await;
+    assert_eq!(reported(&world), (TaskState::Running, PodPhase::Stopped, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_start_outlasts_its_health_check_and_the_time_for_its_ports() {
+    let world = world(RestartCondition::Any, None);
+    world.node.set_closed(ID, 80, true);
+    let awaited = Some(AwaitedPorts { ports: vec![80], timeout: LONG / 2, published: vec![80] });
+    world.managers.assign(AssignedTask { awaited, ..task(1, TaskState::Running) });
+    sleep(LONG).await;
+    assert!(matches!(world.managers.inner().last[&ID].reason, Some(Reason::NotListening { .. })));
+    world.node.set_health(ID, HealthStatus::Unhealthy);
+    sleep(LONG).await;
+    assert_eq!(reported(&world), (TaskState::Starting, PodPhase::Unready, 1));
+    world.node.set_health(ID, HealthStatus::Healthy);
+    world.node.set_closed(ID, 80, false);
+    sleep(LONG).await;
+    assert_eq!(reported(&world), (TaskState::Running, PodPhase::Ready, 1));
+    assert_eq!(world.managers.inner().last[&ID].reason, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unhealthy_container_is_restarted_only_while_another_replica_serves() {
+    for (serving, phase, starts) in [(false, PodPhase::Unready, 1), (true, PodPhase::Ready, 2)] {
+        let world = running(RestartCondition::Any, None).await;
+        let other = EndpointView {
+            task: TaskId(2),
+            service: Some(spec().key.service),
+            node: NODE,
+            name: "web.2".into(),
+            addresses: Vec::new(),
+            mesh: None,
+            serving,
+            is_canary: false,
+            is_starting: true,
+        };
+        send(&world, AssignmentChange::PutEndpoint(other)).await;
+        world.node.set_health(ID, HealthStatus::Unhealthy);
+        sleep(LONG).await;
+        assert_eq!(reported(&world), (TaskState::Running, phase, starts));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_reboot_a_task_starts_unless_it_was_replaced() {
+    for desired in [TaskState::Running, TaskState::Shutdown] {
+        let mut world = running(RestartCondition::None, None).await;
+        world.suspend().await;
+        end(&world, 255, Cause::Reboot).await;
+        world.managers.desire(1, desired);
+        world.start();
+        sleep(LONG).await;
+        assert_eq!(world.node.log(1).contains(&Op::Restart), desired == TaskState::Running);
+    }
+}

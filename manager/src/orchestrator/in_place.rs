@@ -1,0 +1,100 @@
+//! Judges tasks whose node restarts their container. They keep their state through crashes, stops and failed health
+//! checks, so what the state says of other tasks is read here from their status. All answers are negative for others.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use skep_proto::model::container::Mount;
+use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::{TaskState, Timestamp};
+
+use super::dependency::FAILURES;
+use super::{Input, MustMove, must_move};
+use crate::placement::budget::Kept;
+use crate::placement::eviction;
+use crate::store::{State, TaskRow};
+
+/// The first restarts follow each other within a second, which is too short for a verdict.
+const LOOP_TIME: Duration = Duration::from_secs(10);
+
+fn phase(state: &State, handle: u32) -> Option<PodPhase> {
+    state.in_place(handle).map(|status| status.phase)
+}
+
+pub fn is_unready(state: &State, handle: u32) -> bool {
+    phase(state, handle).is_some_and(|phase| phase != PodPhase::Ready)
+}
+
+pub fn is_stopped(state: &State, handle: u32) -> bool {
+    phase(state, handle) == Some(PodPhase::Stopped)
+}
+
+pub fn has_no_process(state: &State, handle: u32) -> bool {
+    matches!(phase(state, handle), Some(PodPhase::Stopped | PodPhase::BackingOff))
+}
+
+pub fn is_unhealthy(state: &State, handle: u32) -> bool {
+    is_unready(state, handle) && matches!(state.reason(handle), Some(Reason::Unhealthy { .. }))
+}
+
+/// Whether the time for its ports is over.
+pub fn is_late(state: &State, handle: u32) -> bool {
+    is_unready(state, handle) && matches!(state.reason(handle), Some(Reason::NotListening { has_ended: false, .. }))
+}
+
+/// When its last run failed, by its node's clock. An end before it was ever ready is a failure with any exit code.
+pub fn crashed_at(state: &State, handle: u32, row: &TaskRow) -> Option<Timestamp> {
+    let (_, run) = state.in_place(handle)?.last_runs().next()?;
+    (run.exit_code != 0 || row.state < TaskState::Running).then_some(run.finished_at)
+}
+
+/// Whether it has crashed, is unhealthy, or does not listen.
+pub fn has_failed(state: &State, handle: u32, row: &TaskRow) -> bool {
+    crashed_at(state, handle, row).is_some() || is_unhealthy(state, handle) || is_late(state, handle)
+}
+
+/// Whether it waits for a restart after several crashes. An attempt that runs may still succeed.
+pub fn is_looping(state: &State, handle: u32, row: &TaskRow) -> bool {
+    state.in_place(handle).is_some_and(|status| status.phase == PodPhase::BackingOff && status.ends() >= FAILURES)
+        && crashed_at(state, handle, row).is_some_and(|at| at.since(Timestamp(row.status_ms)) >= LOOP_TIME)
+}
+
+/// Whether it is restarted again and again after exit code 0.
+pub fn repeats_success(state: &State, handle: u32, row: &TaskRow) -> bool {
+    state.in_place(handle).is_some_and(|status| status.last_runs().next().is_some()) && !has_failed(state, handle, row)
+}
+
+/// Whether a new task has failed its update. One that is not healthy yet may be migrating its data, and is left to
+/// finish unless another task serves.
+pub(super) fn fails_update(input: &Input<'_>, (handle, row): (u32, &TaskRow), monitor: Duration) -> bool {
+    let state = input.state;
+    let is_starting = row.state < TaskState::Running;
+    let is_early = |at: Timestamp| is_starting || at.since(Timestamp(row.status_ms)) <= monitor;
+    let may_migrate = || {
+        is_starting
+            && input.service.spec.mounts().any(Mount::is_writable_storage)
+            && !state.rows_of_service(input.reference).any(|(other, row)| row.is_running() && state.is_ready(other))
+    };
+    crashed_at(state, handle, row).is_some_and(is_early)
+        || is_looping(state, handle, row)
+        || is_late(state, handle)
+        || (is_unhealthy(state, handle) && !may_migrate())
+}
+
+/// The stopped tasks of lost nodes. They are not replaced, or a reboot would start them elsewhere.
+pub(super) fn kept(input: &Input<'_>) -> Kept {
+    let Input { state, service, reference, .. } = *input;
+    if !service.spec.task.restarts_in_place {
+        return Kept::new();
+    }
+    let stays = |(handle, row): &(u32, &TaskRow)| {
+        let node = row.node.and_then(|node| state.nodes().lookup(node));
+        row.spec_version == service.spec_version
+            && must_move(state, row) == Some(MustMove::Lost)
+            && is_stopped(state, *handle)
+            && node.is_some_and(|node| !eviction::must_stop(state, row, node))
+    };
+    state.rows_of_service(reference).filter(stays).map(|(_, row)| (row.id, Reason::other("it is stopped"))).collect()
+}

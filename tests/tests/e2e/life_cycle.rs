@@ -1,0 +1,102 @@
+//! Applied Compose services live as on one host.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
+
+use anyhow::ensure;
+use skep_tests::images::load_busybox;
+use skep_tests::{Lab, eventually};
+
+/// Its page has a line for each start of its container.
+const COUNTER: &str = r#"
+name: home
+services:
+  web:
+    image: busybox:test
+    container_name: web
+    restart: unless-stopped
+    init: true
+    command: [sh, -c, "hostname >>/tmp/index.html; exec httpd -f -h /tmp"]
+    ports: ["8080:80"]
+    deploy: {placement: {constraints: [node.hostname == w1]}}
+"#;
+
+fn apply(lab: &Lab, text: &str) -> anyhow::Result<String> {
+    let project = tempfile::tempdir()?;
+    let file = project.path().join("compose.yml");
+    std::fs::write(&file, text)?;
+    lab.skep("m1", &["apply", "-f", file.to_str().unwrap(), "--timeout", "90s"])
+}
+
+fn has_started(lab: &Lab, through: &str, times: usize) {
+    eventually(&format!("start {times} of the same container serves"), || {
+        let page = lab.http(through, 8080, "/")?;
+        ensure!(page.lines().count() == times && page.lines().all(|name| page.starts_with(name)), "{page}");
+        Ok(())
+    });
+}
+
+fn crash(lab: &Lab, node: &str, service: &str) {
+    let all = lab.docker(node, &["ps", "-q", "-f", &format!("name={service}")]).unwrap();
+    // The command may end together with its container.
+    lab.docker_output(node, &["exec", all.lines().next().unwrap(), "sh", "-c", "kill -9 $(pidof httpd)"]);
+}
+
+fn shows(lab: &Lab, command: &str, text: &str) {
+    eventually(&format!("`{command}` shows {text}"), || {
+        let output = String::from_utf8(lab.skep_command("m1", command).output()?.stdout)?;
+        ensure!(output.contains(text), "{output}");
+        Ok(())
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_container_outlives_crashes_stops_and_reboots() {
+    let lab = Lab::up(1, 1, &[]);
+    load_busybox(&lab);
+    let file = format!("{COUNTER}    configs: [settings]\nconfigs: {{settings: {{content: kept}}}}");
+    apply(&lab, &file).unwrap();
+    crash(&lab, "w1", "home_web");
+    has_started(&lab, "m1", 2);
+    lab.docker("m1", "restart web").unwrap();
+    has_started(&lab, "m1", 3);
+    assert_eq!(lab.docker("m1", "exec web cat /settings").unwrap(), "kept");
+    let reboot = || ["power-off w1", "start w1"].map(|command| lab.lab(command).unwrap());
+    reboot();
+    has_started(&lab, "m1", 4);
+
+    lab.docker("m1", "stop web").unwrap();
+    shows(&lab, "service ls", "0/1");
+    reboot();
+    shows(&lab, "inspect web", "exited");
+    lab.docker("m1", "start web").unwrap();
+    has_started(&lab, "m1", 5);
+    shows(&lab, "service ls", "1/1");
+
+    lab.docker("m1", "kill web").unwrap();
+    shows(&lab, "service ls", "0/1");
+    apply(&lab, &file).unwrap();
+    has_started(&lab, "m1", 1);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn failures_are_reported_and_replace_no_task() {
+    let lab = Lab::up(1, 1, &[]);
+    load_busybox(&lab);
+    let file = format!("{COUNTER}    healthcheck: {{test: test -e /well, interval: 1s, retries: 1}}");
+    std::thread::scope(|scope| {
+        let applying = scope.spawn(|| apply(&lab, &file));
+        shows(&lab, "doctor", "home_web fails its health check");
+        has_started(&lab, "m1", 1);
+        lab.docker("m1", "exec web touch /well").unwrap();
+        applying.join().unwrap().unwrap();
+    });
+    for (stack, keys) in [("seed", ""), ("loop", ", restart: always")] {
+        let file =
+            format!("name: {stack}\nservices: {{web: {{image: 'busybox:test', command: sh -c 'exit 7'{keys}}}}}");
+        let failure = apply(&lab, &file).unwrap_err().to_string();
+        assert!(failure.contains("exited with 7"), "{failure}");
+    }
+    shows(&lab, "doctor", "loop_web keeps crashing: exit code 7");
+    assert_eq!(lab.docker("m1", "service ps -q home_web seed_web loop_web").unwrap().lines().count(), 3);
+}
