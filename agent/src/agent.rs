@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use rand::rngs::StdRng;
 use skep_io::task::erase;
 use skep_proto::model::Clock;
@@ -17,6 +18,7 @@ use tracing::{error, warn};
 use crate::executor::Executor;
 use crate::executor::files::Files;
 use crate::network::Network;
+use crate::network::withdrawals::watch_hosts;
 use crate::reports::Reports;
 use crate::session::streams::StreamService;
 use crate::session::transport::Transport;
@@ -84,6 +86,7 @@ impl Agent {
         let tasks = Tasks::new(Arc::new(worker_deps), loaded.statuses.into_values());
         let (status, status_receiver) = watch::channel(SessionStatus::default());
         let (leaving, left) = watch::channel(false);
+        let withdrawals = reports.withdrawals.clone();
         let session_deps = session::Deps {
             transport,
             streams,
@@ -99,7 +102,14 @@ impl Agent {
 
         let mut parts = JoinSet::new();
         parts.spawn(erase(tasks.run(cancel.clone())));
-        parts.spawn(erase(network::run(network, Arc::clone(&desired), cancel.clone())));
+        parts.spawn(erase(network::run(
+            Arc::clone(&network),
+            Arc::clone(&desired),
+            withdrawals.subscribe(),
+            cancel.clone(),
+        )));
+        let hosts = watch_hosts(node, network, Arc::clone(&desired), status_receiver.clone(), withdrawals);
+        parts.spawn(erase(cancel.clone().run_until_cancelled_owned(hosts).map(drop)));
         parts.spawn(erase(collect::run(executor, Arc::clone(&desired), cancel.clone())));
         parts.spawn(erase(session.run(cancel.clone())));
         Self { status: status_receiver, desired, leaving, cancel, parts, writer }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use skep_proto::model::session::StatusReport;
 use skep_proto::model::{TaskId, TaskState};
 use skep_proto::text::clip;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use crate::network::withdrawals::Withdrawals;
 use crate::state::{LocalState, StateError, Write};
 
 /// Time between two messages, in which statuses are collected. The first one after a pause is sent at once.
@@ -28,6 +29,8 @@ pub struct Reports {
     state: LocalState,
     inner: Mutex<Inner>,
     wake: Notify,
+    /// For the node's own network, which does not wait for the managers.
+    pub(crate) withdrawals: watch::Sender<Withdrawals>,
 }
 
 #[derive(Default)]
@@ -63,7 +66,12 @@ impl Reports {
             .map(clipped)
             .map(|report| (report.task, Entry { report, sent: false, due }))
             .collect();
-        Self { state, inner: Mutex::new(Inner { entries, ..Inner::default() }), wake: Notify::new() }
+        Self {
+            state,
+            inner: Mutex::new(Inner { entries, ..Inner::default() }),
+            wake: Notify::new(),
+            withdrawals: watch::Sender::default(),
+        }
     }
 
     /// Sends a status, and writes it to disk in the background.
@@ -77,6 +85,7 @@ impl Reports {
 
     /// Keeps a status that the managers have, in case they lose it.
     pub fn remember(&self, report: StatusReport) {
+        self.withdrawals.send_if_modified(|all| all.note(&report));
         self.inner().entries.entry(report.task).or_insert(Entry { report, sent: true, due: None });
     }
 
@@ -92,6 +101,7 @@ impl Reports {
     }
 
     fn enqueue(&self, report: StatusReport) {
+        self.withdrawals.send_if_modified(|all| all.note(&report));
         let now = Instant::now();
         {
             let mut inner = self.inner();
@@ -142,6 +152,7 @@ impl Reports {
     }
 
     pub fn forget(&self, task: TaskId) {
+        self.withdrawals.send_if_modified(|all| all.forget(task));
         let mut inner = self.inner();
         inner.entries.remove(&task);
         inner.known.remove(&task);

@@ -2,6 +2,7 @@
 //!
 //! The network layer runs as long as the daemon; joining and leaving a cluster only change its addresses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -135,6 +136,11 @@ impl ClusterNetwork {
 impl Network for ClusterNetwork {
     async fn apply(&self, view: Arc<NetworkView>) -> Result<(), ViewError> {
         self.layer.apply(view).await.map_err(|error| ViewError(skep_proto::chain(&error)))
+    }
+
+    async fn dead_hosts(&self, nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let dead = self.layer.dead_hosts(nodes).await;
+        dead.inspect_err(|error| tracing::debug!(%error, "cannot probe other hosts")).unwrap_or_default()
     }
 }
 

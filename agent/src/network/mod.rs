@@ -1,14 +1,20 @@
 //! Applies the managers' view of the network to this node.
 
+pub(crate) mod withdrawals;
+
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_proto::model::NodeId;
 use skep_proto::model::view::{FULL_MESH, NetworkView};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::withdrawals::Withdrawals;
 use crate::state::desired::Desired;
 
 /// Time between two passes, in which changes are collected.
@@ -31,6 +37,11 @@ pub trait Network: Send + Sync + 'static {
     /// # Errors
     /// When a part could not be applied; the others were.
     async fn apply(&self, view: Arc<NetworkView>) -> Result<(), NetworkError>;
+
+    /// Those of these peers that answer no probe.
+    async fn dead_hosts(&self, _nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        BTreeSet::new()
+    }
 }
 
 /// The network does not match the view.
@@ -39,7 +50,12 @@ pub trait Network: Send + Sync + 'static {
 pub struct NetworkError(pub String);
 
 /// Applies the view of `desired` at once, on every change and periodically, until `cancel`.
-pub async fn run(network: Arc<dyn Network>, desired: Arc<Desired>, cancel: CancellationToken) {
+pub(crate) async fn run(
+    network: Arc<dyn Network>,
+    desired: Arc<Desired>,
+    mut withdrawals: watch::Receiver<Withdrawals>,
+    cancel: CancellationToken,
+) {
     let mut revisions = desired.revisions();
     let mut pause = FIRST_PAUSE;
     let mut applied: Option<Arc<NetworkView>> = None;
@@ -47,7 +63,8 @@ pub async fn run(network: Arc<dyn Network>, desired: Arc<Desired>, cancel: Cance
     loop {
         // Read before the view, which then is of this revision or a later one.
         let revision = *revisions.borrow_and_update();
-        let (view, began) = (desired.view(), Instant::now());
+        let sent = desired.view();
+        let (view, began) = (withdrawals.borrow_and_update().apply_to(&sent), Instant::now());
         let next = if applied.as_ref().is_some_and(|applied| Arc::ptr_eq(applied, &view)) {
             desired.applied_to_network(revision, &view);
             SWEEP
@@ -73,6 +90,10 @@ pub async fn run(network: Arc<dyn Network>, desired: Arc<Desired>, cancel: Cance
         tokio::select! {
             () = cancel.cancelled() => return,
             () = tokio::time::sleep(next) => applied = None,
+            Ok(()) = withdrawals.changed() => {
+                tokio::time::sleep_until(last + GATHER).await;
+                last = Instant::now();
+            }
             changed = revisions.changed() => {
                 if changed.is_err() {
                     return;

@@ -408,7 +408,12 @@ async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
     let network = Arc::new(SlowNetwork(std::sync::Mutex::new((3, Vec::new()))));
     let cancel = CancellationToken::new();
     let desired = Arc::clone(world.agent.as_ref().unwrap().desired());
-    let running = tokio::spawn(crate::network::run(Arc::clone(&network) as _, Arc::clone(&desired), cancel.clone()));
+    let running = tokio::spawn(crate::network::run(
+        Arc::clone(&network) as _,
+        Arc::clone(&desired),
+        watch::Sender::default().subscribe(),
+        cancel.clone(),
+    ));
     for id in 1..=50 {
         let peer = Peer {
             node: skep_proto::model::NodeId(id),

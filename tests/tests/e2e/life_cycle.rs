@@ -100,3 +100,26 @@ fn failures_are_reported_and_replace_no_task() {
     shows(&lab, "doctor", "loop_web keeps crashing: exit code 7");
     assert_eq!(lab.docker("m1", "service ps -q home_web seed_web loop_web").unwrap().lines().count(), 3);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn without_a_leader_dead_tasks_and_hosts_get_no_connections() {
+    let lab = Lab::up(1, 2, &[]);
+    load_busybox(&lab);
+    let create = "service create -d --name site --init --replicas 4 --constraint node.role==worker -p 8080:80";
+    lab.docker("m1", &*format!("{create} busybox:test httpd -f -h /etc")).unwrap();
+    let is_served_by = |tasks: usize| {
+        eventually(&format!("{tasks} tasks answer all requests"), || {
+            let names = (0..24).map(|_| lab.http("w1", 8080, "/hostname"));
+            let names = names.collect::<anyhow::Result<std::collections::BTreeSet<_>>>()?;
+            ensure!(names.len() == tasks, "{names:?}");
+            Ok(())
+        });
+    };
+    is_served_by(4);
+    lab.lab("power-off m1").unwrap();
+    crash(&lab, "w1", "site");
+    is_served_by(3);
+    lab.lab("power-off w2").unwrap();
+    is_served_by(1);
+}

@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
 use skep_io::thread::blocking;
-use skep_proto::model::view::NetworkView;
+use skep_proto::model::view::{FULL_MESH, NetworkView};
 use skep_proto::model::{NetworkId, NodeId};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch as channel};
 use tokio::task::JoinSet;
@@ -346,6 +346,15 @@ impl NodeNetwork {
         blocking(move || inner.with_local_networks(|| inner.remove_bridge(&name))).await?;
         self.inner.publish_zones().await;
         Ok(())
+    }
+
+    /// Those of these peers that answer no echo request. Takes up to three seconds.
+    ///
+    /// # Errors
+    /// When the requests cannot be sent.
+    pub async fn dead_hosts(&self, nodes: BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, NetworkError> {
+        let view = self.inner.state().view.clone();
+        self.inner.dead_nodes(&view, nodes, view.peers.len() <= FULL_MESH).await
     }
 
     /// Sets the addresses that sandboxes get by themselves only when their network has no other left.

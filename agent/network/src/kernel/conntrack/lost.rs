@@ -40,13 +40,15 @@ impl Inner {
     }
 
     /// Those that answer neither through the tunnel nor, in a second round, through it or outside it.
-    async fn dead_nodes(
+    /// Without `may_connect`, a node that has never had a handshake is not asked.
+    pub(crate) async fn dead_nodes(
         self: &Arc<Self>,
         view: &NetworkView,
         nodes: BTreeSet<NodeId>,
+        may_connect: bool,
     ) -> Result<BTreeSet<NodeId>, NetworkError> {
         let mut peers: Vec<&Peer> = nodes.iter().filter_map(|node| view.peers.get(node)).collect();
-        if view.networks.values().all(|network| network.encrypted) {
+        if !may_connect && view.networks.values().all(|network| network.encrypted) {
             // Without a handshake there are no connections, and a request would start one.
             let status = self.netd.tunnel().await.step("read the state of the WireGuard link")?;
             let known = status.iter().flat_map(|status| &status.peers).filter(|peer| peer.handshake_ms.is_some());
@@ -93,7 +95,7 @@ async fn watch(inner: Weak<Inner>, mut tasks: Vec<TaskId>) {
         if withdrawn.is_empty() {
             return;
         }
-        let dead = inner.dead_nodes(&view, withdrawn.iter().map(|endpoint| endpoint.node).collect()).await;
+        let dead = inner.dead_nodes(&view, withdrawn.iter().map(|endpoint| endpoint.node).collect(), false).await;
         let dead = dead.inspect_err(|error| tracing::debug!(%error, "cannot check the nodes of withdrawn tasks"));
         let dead = dead.unwrap_or_default();
         let (lost, alive): (Vec<_>, Vec<_>) = withdrawn.into_iter().partition(|endpoint| dead.contains(&endpoint.node));
