@@ -9,9 +9,10 @@ use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::session::{
     AssignedFile, AssignedSpec, AssignedTask, AssignmentChange, Assignments, FileContent, FileId, Position, SpecKey,
 };
-use skep_proto::model::transfer::VolumeOrders;
+use skep_proto::model::transfer::{VolumeOrders, VolumeRole};
 use skep_proto::model::view::NetworkView;
 use skep_proto::model::{ServiceId, TaskId};
+use skep_proto::template::task::is_template;
 
 use super::{Loaded, Table, Write};
 use crate::task::step::Goal;
@@ -53,6 +54,8 @@ pub struct AssignmentSet {
     /// In memory only, too; `None` until the managers have sent a complete set.
     pub volumes: Option<Arc<VolumeOrders>>,
     pub gateway: Option<GatewayOrders>,
+    /// The volumes that have a standby, or are being moved or restored: another copy may become the current one.
+    pub movable: Vec<String>,
 }
 
 impl From<&Loaded> for AssignmentSet {
@@ -77,6 +80,7 @@ impl From<&Loaded> for AssignmentSet {
             files: Arc::default(),
             volumes: None,
             gateway: None,
+            movable: loaded.movable.clone(),
         }
     }
 }
@@ -111,6 +115,12 @@ impl AssignmentSet {
         if set.prune_specs {
             writes.extend(self.drop_unused_specs());
         }
+        if let Some(movable) = self.volumes.as_deref().map(movable)
+            && (movable != self.movable || (set.complete && !movable.is_empty()))
+        {
+            writes.push(Write::movable(&movable));
+            self.movable = movable;
+        }
         self.index = set.index;
         self.incomplete = false;
         writes.push(Write::number("index", set.index));
@@ -134,6 +144,12 @@ impl AssignmentSet {
             goal => (*id, goal),
         });
         goals.collect()
+    }
+
+    /// Whether the task's data may have moved on while this node was off. A template may stand for any volume.
+    pub fn has_movable_volume(&self, task: TaskId) -> bool {
+        let mut names = self.tasks.get(&task).into_iter().flat_map(|entry| self.volumes_of(entry));
+        names.any(|name| self.movable.iter().any(|movable| movable == name || is_template(name)))
     }
 
     /// The named volumes that a task mounts.
@@ -324,4 +340,10 @@ impl AssignmentSet {
     fn used_specs(&self) -> BTreeSet<SpecKey> {
         self.tasks.values().map(|entry| entry.task.spec).collect()
     }
+}
+
+fn movable(orders: &VolumeOrders) -> Vec<String> {
+    let moved = orders.volumes.iter().filter(|volume| volume.role != VolumeRole::Own).map(|volume| &volume.name);
+    let mirrored = orders.primaries.iter().flat_map(|order| &order.volumes);
+    moved.chain(mirrored).chain(orders.restores.iter().map(|order| &order.name)).cloned().collect()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use ipnet::IpNet;
 use skep_proto::model::ServiceId;
@@ -12,6 +13,7 @@ use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::NetworkView;
 use skep_proto::model::{TaskId, TaskState};
 use tokio::sync::{broadcast, watch};
+use tokio::time::Instant;
 
 use super::assignment_set::{AssignmentSet, RefusedSet};
 use super::{LocalState, StateError, Table, Write};
@@ -20,6 +22,8 @@ use crate::executor::files::Files;
 use crate::reports::Reports;
 use crate::task::step::Goal;
 
+/// How long a node that has booted waits for the managers: enough for an election and a detour.
+const MANAGERS_WAIT: Duration = Duration::from_secs(15);
 /// Limit of a list in a message. The endpoints of further services are sent again.
 const MAX_POSITIONS: usize = 65_536;
 
@@ -35,6 +39,7 @@ pub enum ApplyError {
 pub struct Desired {
     assigned: Mutex<AssignmentSet>,
     state: LocalState,
+    loaded_at: Instant,
     reports: Arc<Reports>,
     revision: watch::Sender<u64>,
     files: Files,
@@ -58,6 +63,7 @@ impl Desired {
         Self {
             assigned: Mutex::new(assigned),
             state,
+            loaded_at: Instant::now(),
             reports,
             revision: watch::Sender::new(1),
             files,
@@ -182,8 +188,17 @@ impl Desired {
     }
 
     /// Waits for the first assignments of this process: the managers may have replaced tasks while the node was off.
-    pub async fn wait_until_current(&self) {
-        _ = self.volumes().wait_for(Option::is_some).await;
+    /// If none answers, the stored ones count, unless the task might then write to an outdated copy of a volume.
+    pub async fn wait_until_current(&self, task: TaskId) {
+        let current = async || _ = self.volumes().wait_for(Option::is_some).await;
+        if tokio::time::timeout_at(self.loaded_at + MANAGERS_WAIT, current()).await.is_ok() {
+            return;
+        }
+        if self.assigned().has_movable_volume(task) {
+            tracing::warn!(task.id = %task, "a task waits for a manager: its volume may have a newer copy elsewhere");
+            return current().await;
+        }
+        tracing::info!(task.id = %task, "no manager has answered; a task starts by the stored assignments");
     }
 
     /// A session began. `infra` is the cluster's infrastructure range.

@@ -13,6 +13,7 @@ use tracing::error;
 
 use super::Table;
 use super::write::INFRA;
+use super::write::MOVABLE;
 
 /// The content of the file.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -28,6 +29,8 @@ pub struct Loaded {
     /// Statuses that the managers may not have.
     pub statuses: BTreeMap<TaskId, StatusReport>,
     pub view: NetworkView,
+    /// See [`super::assignment_set::AssignmentSet::movable`].
+    pub movable: Vec<String>,
 }
 
 /// The format of the file; `None` for a new file.
@@ -57,7 +60,8 @@ pub(super) fn load(database: &Database) -> Result<Loaded, redb::Error> {
     };
     let managers = reader.values::<ManagerPeer>(Table::Managers)?;
     let index = number(database, "index")?.unwrap_or(0);
-    Ok(Loaded { index, incomplete: reader.damaged, managers, tasks, specs, statuses, view })
+    let movable = text(database, MOVABLE)?.unwrap_or_default().lines().map(str::to_owned).collect();
+    Ok(Loaded { index, incomplete: reader.damaged, managers, tasks, specs, statuses, view, movable })
 }
 
 struct Reader<'a> {

@@ -13,11 +13,12 @@ use super::Rows;
 
 /// Key of the infrastructure range: the subnet of the nodes' own addresses.
 pub(super) const INFRA: &str = "infra";
+pub(super) const MOVABLE: &str = "movable volumes";
 
 /// A table of the file. Keys are ids, in [`Table::Meta`] words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Table {
-    /// Format and latest index as numbers, the infrastructure range as text.
+    /// Format and latest index as numbers, the infrastructure range and the movable volumes as text.
     Meta,
     Managers,
     /// A byte, then the task. The byte is 1 when the task is no longer assigned and is being removed.
@@ -85,6 +86,10 @@ impl Write {
             Some(range) => Self::Put { table: Table::Meta, key, value: range.to_string().into() },
             None => Self::Delete { table: Table::Meta, key },
         }
+    }
+
+    pub fn movable(volumes: &[String]) -> Self {
+        Self::Put { table: Table::Meta, key: MOVABLE.into(), value: volumes.join("\n").into() }
     }
 
     pub fn status(report: &StatusReport) -> Self {

@@ -41,6 +41,8 @@ pub enum Situation {
     OutageReported,
     LostVolumeReported,
     MissingStandbyReported,
+    RestartedInPlace,
+    BootedWithoutLeader,
 }
 
 impl Situation {
@@ -53,6 +55,8 @@ impl Situation {
             ("removed an incomplete write", Self::TornWrite),
             ("the raft log cannot be written", Self::LogFailed),
             ("this node becomes a manager", Self::Promotion),
+            ("a container was restarted", Self::RestartedInPlace),
+            ("no manager has answered; a task starts", Self::BootedWithoutLeader),
             ("this node becomes a worker", Self::Demotion),
         ];
         known.into_iter().find(|(start, _)| message.starts_with(start)).map(|(_, situation)| situation)

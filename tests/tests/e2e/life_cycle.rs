@@ -123,3 +123,22 @@ fn without_a_leader_dead_tasks_and_hosts_get_no_connections() {
     lab.lab("power-off w2").unwrap();
     is_served_by(1);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn without_a_leader_a_container_starts_after_a_crash_and_a_reboot() {
+    let lab = Lab::up(1, 2, &[]);
+    load_busybox(&lab);
+    // The second task does not have the first address of its node.
+    apply(&lab, COUNTER).unwrap();
+    apply(&lab, &format!("{COUNTER}    environment: [RELEASE=2]")).unwrap();
+    lab.lab("power-off m1").unwrap();
+    crash(&lab, "w1", "home_web");
+    has_started(&lab, "w2", 2);
+    lab.lab("power-off w1").unwrap();
+    lab.lab("start w1").unwrap();
+    has_started(&lab, "w1", 3);
+    has_started(&lab, "w2", 3);
+    lab.lab("start m1").unwrap();
+    has_started(&lab, "m1", 3);
+}

@@ -159,7 +159,7 @@ impl Worker {
             }
         }
         if !self.runs.has_run && cause != Cause::StartRequested {
-            self.deps.desired.wait_until_current().await;
+            self.deps.desired.wait_until_current(self.unit.task.id).await;
         }
         if !self.prepare_again().await {
             return false;

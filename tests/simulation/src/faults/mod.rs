@@ -26,6 +26,9 @@ use crate::world::World;
 use crate::{sys, trace};
 use strike::Strike;
 
+/// Longer than a node that has booted waits for the managers.
+const LEADERLESS: Duration = Duration::from_secs(20);
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Fault {
     /// `kill -9` of a daemon. Its containers continue.
@@ -64,6 +67,8 @@ pub enum Fault {
     ContainerCrash,
     /// A container is removed by hand.
     ContainerLoss,
+    /// All managers are killed. Meanwhile each worker reboots, or its containers crash.
+    NoLeader,
 }
 
 /// A later step of a fault, usually its end.
@@ -104,8 +109,9 @@ impl Faults {
         let other = *others.choose(rng).expect("there are several machines");
         let duration =
             if leased.is_some() { LEASE_WAIT.mul_f64(rng.random_range(0.7..1.6)) } else { draw_duration(rng) };
+        let duration = if fault == Fault::NoLeader { duration.max(LEADERLESS) } else { duration };
         let target = match fault {
-            Fault::Blackout | Fault::Partition => String::new(),
+            Fault::Blackout | Fault::Partition | Fault::NoLeader => String::new(),
             Fault::StalledLink | Fault::BrokenLink | Fault::OneWayLink => format!(" {} to {}", one.name, other.name),
             _ => format!(" {}", one.name),
         };
@@ -125,6 +131,7 @@ impl Faults {
             Fault::PowerLoss => strike.power_off(&one)?,
             Fault::PowerLossInWrite => lock(&one.condition).fail_power(strike.rng.random_range(0..30)),
             Fault::Blackout => all.iter().try_for_each(|machine| strike.power_off(machine))?,
+            Fault::NoLeader => strike.remove_leader(&all)?,
             Fault::Isolation => strike.isolate(&one, &others),
             Fault::StalledLink => strike.cut(&one, other).hold(one.address, other.address),
             Fault::BrokenLink => strike.cut(&one, other).partition(one.address, other.address),

@@ -41,6 +41,20 @@ impl<'sim> Strike<'_, 'sim> {
         machine.power_off(self.sim, self.rng.random())
     }
 
+    pub fn remove_leader(&mut self, all: &[Arc<Machine>]) -> io::Result<()> {
+        let (managers, workers): (Vec<_>, Vec<_>) = all.iter().partition(|machine| machine.manager().is_some());
+        managers.into_iter().for_each(|manager| self.kill(manager));
+        self.until = sys::elapsed() + Duration::from_secs(1);
+        for worker in workers {
+            if self.rng.random() {
+                self.power_off(worker)?;
+            } else {
+                worker.containers.running().iter().for_each(|unit| worker.containers.kill(unit.task.id));
+            }
+        }
+        Ok(())
+    }
+
     /// Unless it is a spare manager, the others suffer too.
     pub fn disconnect(&mut self, machine: &Arc<Machine>) {
         self.break_links(machine);

@@ -3,7 +3,9 @@
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::session::{AssignedTask, AssignmentChange, Assignments, ManagerMessage};
+use skep_proto::model::standby::PrimaryOrder;
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
+use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::view::EndpointView;
 use skep_proto::model::{TaskId, TaskState};
 use tokio::time::sleep;
@@ -146,5 +148,22 @@ async fn after_a_reboot_a_task_starts_unless_it_was_replaced() {
         world.start();
         sleep(LONG).await;
         assert_eq!(world.node.log(1).contains(&Op::Restart), desired == TaskState::Running);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_reboot_without_managers_a_task_starts_unless_its_volume_has_a_standby() {
+    for (mirrored, starts) in [("other", true), ("data", false)] {
+        let mut world = running(RestartCondition::Any, None).await;
+        let order =
+            PrimaryOrder { volumes: vec![mirrored.into()], standbys: Vec::new(), is_leased: false, max_pause: LONG };
+        let orders = VolumeOrders { primaries: vec![order], ..VolumeOrders::default() };
+        send(&world, AssignmentChange::SetVolumes(orders.into())).await;
+        lose_managers(&world);
+        world.crash().await;
+        end(&world, 255, Cause::Reboot).await;
+        world.start();
+        sleep(LONG).await;
+        assert_eq!(world.node.is_running(1), starts);
     }
 }
