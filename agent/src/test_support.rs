@@ -71,6 +71,7 @@ pub fn task(id: u128, desired: TaskState) -> AssignedTask {
         attachments: Vec::new(),
         pod: None,
         recorded_volumes: Vec::new(),
+        owns_names: false,
         awaited: None,
     }
 }

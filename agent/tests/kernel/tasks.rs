@@ -104,6 +104,7 @@ fn unit(commands: &[&str]) -> TaskUnit {
             attachments: Vec::new(),
             pod: None,
             recorded_volumes: Vec::new(),
+            owns_names: false,
             awaited: None,
         },
         spec: Arc::new(AssignedSpec {

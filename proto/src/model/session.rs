@@ -273,6 +273,8 @@ pub struct AssignedTask {
     pub recorded_volumes: Vec<String>,
     /// From the present routes of its service: until it runs, or for each start if it restarts in place.
     pub awaited: Option<super::release::AwaitedPorts>,
+    /// Its service has one replica and Compose's life cycle: inside the task, the service's names are its own address.
+    pub owns_names: bool,
 }
 
 /// Asks the agent to connect to a manager and serve its engine API on that connection.

@@ -18,7 +18,7 @@ use super::pod::folders;
 use super::pod::role;
 use super::termination;
 use crate::executor::{ExecutorError, TaskUnit};
-use skep_runner::network::{BridgeJoin, OverlayJoin, Sandbox, SandboxRequest};
+use skep_runner::network::{BridgeJoin, LinkedNetwork, NameLink, OverlayJoin, Sandbox, SandboxRequest};
 use skep_runner::{Connection, Owner};
 
 /// Where processes find memory that they share by name.
@@ -82,12 +82,31 @@ pub fn connection(
     let default_bridge = BridgeJoin { bridge: "bridge".to_owned(), ..BridgeJoin::default() };
     Ok(Connection::Sandbox(SandboxRequest {
         overlays: overlays(unit, node),
+        links: own_names(unit, node),
         bridges: if bridge { vec![default_bridge] } else { Vec::new() },
         task_link: ingress || (!bridge && (way_out || host_ports)),
         ports: unit.spec.ports.iter().filter(|port| port.mode == PublishMode::Host).map(host_port).collect(),
         dns: unit.spec.task.containers.first().and_then(|spec| spec.dns.clone()).unwrap_or_default(),
         ..SandboxRequest::new(Owner::Task(unit.task.id))
     }))
+}
+
+/// A program may listen on the address of its service's name. Others keep the virtual address, which outlasts releases.
+fn own_names(unit: &TaskUnit, node: NodeId) -> Vec<NameLink> {
+    if !(unit.task.owns_names && unit.spec.task.restarts_in_place) {
+        return Vec::new();
+    }
+    let mut links = Vec::new();
+    for network in &unit.spec.task.networks {
+        let Ok(id) = network.target.parse() else { continue };
+        let link = |alias: &String| NameLink {
+            network: LinkedNetwork::Cluster(id),
+            name: unit.name(node),
+            alias: alias.clone(),
+        };
+        links.extend(network.aliases.iter().map(link));
+    }
+    links
 }
 
 fn guest(unit: &TaskUnit) -> Option<EphemeralContainer> {

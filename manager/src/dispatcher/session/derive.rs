@@ -6,11 +6,11 @@ use std::sync::Arc;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, AwaitedPorts};
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::service::{EndpointSpec, PublishMode};
+use skep_proto::model::service::{EndpointMode, EndpointSpec, PublishMode};
 use skep_proto::model::session::{AssignedTask, SpecKey};
 use skep_proto::model::task::NetworkAttachment;
 use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
-use skep_proto::model::{Network, NetworkId, Node, NodeId, NodeState, Service, TaskState};
+use skep_proto::model::{Network, NetworkId, Node, NodeId, NodeState, Service, ServiceMode, ServiceSpec, TaskState};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
 
 use crate::dispatcher::store_api::{ClusterView, TaskFacts};
@@ -42,7 +42,15 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
         // The containers of a prepared task refer to their volumes, and fail without them.
         recorded_volumes: if task.state < TaskState::Ready { view.recorded_volumes(task.handle) } else { Vec::new() },
         awaited: awaited(view, task),
+        owns_names: view.service(service).is_some_and(|service| is_single(&service.spec)),
     })
+}
+
+/// With `dnsrr` the names are the tasks' addresses anyway, and must stay so when replicas are added.
+fn is_single(spec: &ServiceSpec) -> bool {
+    spec.task.restarts_in_place
+        && spec.mode == ServiceMode::Replicated { replicas: 1 }
+        && spec.endpoint.as_ref().is_none_or(|endpoint| endpoint.mode == EndpointMode::Vip)
 }
 
 /// Routes may change without a new spec, so they are read from the service and not from the task's spec.

@@ -42,7 +42,7 @@ record!(GatewayReport { sequence, busy, routes });
 record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
-record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited });
+record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited, owns_names });
 record!(AwaitedPorts { ports, timeout, published });
 
 impl From<&AgentMessage> for wire::AgentMessage {

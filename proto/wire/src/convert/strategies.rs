@@ -356,7 +356,7 @@ structs! {
     Assignments { index, complete, changes, prune_specs, positions, kept }
     SpecKey { service, version }
     AssignedSpec { key, service_name, service_labels, task, ports }
-    AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited }
+    AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited, owns_names }
     AssignedFile { id, content }
     FileContent { data, template }
     OpenStream { manager, nonce }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use skep_proto::model::TaskId;
 use skep_proto::model::view::NetworkView;
 
 use super::State;
@@ -31,7 +32,12 @@ impl State {
                 };
                 let here = sandboxes.values().flatten().filter(is_target).flat_map(|local| &local.addresses).copied();
                 let mut addresses: BTreeSet<IpAddr> = here.collect();
-                if let LinkKind::Overlay(id) = &link.network {
+                // Many tasks have a link to themselves, and the search goes through the whole view.
+                let is_own =
+                    sandboxes.get(&record.spec.id).is_some_and(|own| own.iter().any(|local| is_target(&local)));
+                if let LinkKind::Overlay(id) = &link.network
+                    && !(is_own && record.spec.id.as_str().parse::<TaskId>().is_ok())
+                {
                     addresses.extend(addresses_of(view, *id, &link.name));
                 }
                 let names = [Some(link.alias.clone()), network.map(|network| format!("{}.{network}", link.alias))];
