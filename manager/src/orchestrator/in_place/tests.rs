@@ -28,6 +28,19 @@ fn add(world: &mut World, name: &str, change: impl FnOnce(&mut ServiceSpec)) -> 
     id
 }
 
+fn data(read_only: bool) -> Mount {
+    Mount {
+        kind: MountKind::Bind,
+        source: "/srv/db".into(),
+        target: "/db".into(),
+        read_only,
+        consistency: String::new(),
+        bind: None,
+        volume: None,
+        tmpfs: None,
+    }
+}
+
 fn release(world: &mut World, id: ServiceId) {
     world.update_service(id, |service| {
         service.previous =
@@ -93,17 +106,7 @@ fn a_crash_rolls_an_update_back() {
 fn an_unhealthy_start_rolls_an_update_back_unless_it_has_data() {
     for read_only in [false, true] {
         let mut world = cluster();
-        let mount = Mount {
-            kind: MountKind::Bind,
-            source: "/srv/db".into(),
-            target: "/db".into(),
-            read_only,
-            consistency: String::new(),
-            bind: None,
-            volume: None,
-            tmpfs: None,
-        };
-        let id = add(&mut world, "db", |spec| spec.task.containers[0].mounts.push(mount));
+        let id = add(&mut world, "db", |spec| spec.task.containers[0].mounts.push(data(read_only)));
         let old = newest(&world, id);
         world.agents_run = false;
         release(&mut world, id);
@@ -126,4 +129,19 @@ fn a_stopped_task_stays_on_its_lost_node_until_the_next_release() {
     assert_eq!(world.tasks(id).len(), 1);
     release(&mut world, id);
     assert_ne!(world.running(id)[0].node, stopped.node);
+}
+
+#[test]
+fn crashes_fail_no_update_while_its_new_database_may_be_starting() {
+    let mut world = cluster();
+    let db = add(&mut world, "db", |spec| spec.task.containers[0].mounts.push(data(false)));
+    let app = add(&mut world, "app", |spec| {
+        spec.annotations.labels.insert(skep_proto::labels::DEPENDS_ON_LABEL.into(), "db:service_started".into());
+    });
+    release(&mut world, db);
+    release(&mut world, app);
+    for (restarts, seconds, has_failed) in [(0, 1, false), (8, 30, false), (10, 100, true)] {
+        crash(&mut world, app, restarts, seconds);
+        assert_eq!(is_rolled_back(&world, app), has_failed);
+    }
 }
