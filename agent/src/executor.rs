@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_proto::labels::{NODE_ID_LABEL, SERVICE_ID_LABEL, TASK_ID_LABEL};
+use skep_proto::model::compose::ComposeService;
 use skep_proto::model::service::PortConfig;
 use skep_proto::model::session::{AssignedSpec, AssignedTask};
 use skep_proto::model::status::{PodStatus, Reason};
@@ -45,6 +46,10 @@ impl TaskUnit {
     pub fn is_interactive(&self) -> bool {
         self.spec.service_labels.contains_key(skep_proto::labels::RUN_OF_LABEL)
             && self.spec.task.containers.first().is_some_and(|first| first.open_stdin || first.tty)
+    }
+
+    pub fn compose_service(&self) -> Option<ComposeService<'_>> {
+        ComposeService::of_task(&self.spec.service_name, &self.spec.service_labels, &self.spec.task)
     }
 
     /// The labels that Docker adds to a task's container. They replace labels of the spec.

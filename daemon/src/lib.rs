@@ -99,8 +99,9 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     config.notes.iter().for_each(|note| tracing::info!("{note}"));
     config.api.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let services = Arc::new(NodeServices::start(&config, data_path(&config)).await?);
-    let for_tasks = api::tasks::listen(&config).await?;
+    let [for_tasks, for_applied] = api::tasks::listen(&config).await?;
     services.containers().rebind(&api::tasks::socket(&config));
+    services.containers().rebind(&api::tasks::cluster_socket(&config));
     let swarm = Arc::new(NodeSwarm::new(swarm_settings(&config), services.clone(), services.managers.clone()));
     // Before the API is served: until then a manager would answer that it is none.
     swarm.resume().await;
@@ -168,6 +169,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     for listener in early.complete(&config.api).await?.into_iter().chain([for_tasks]) {
         servers.spawn(erase(docker::serve(listener, router.clone(), stop.clone(), SHUTDOWN_GRACE)));
     }
+    servers.spawn(erase(docker::serve(for_applied, docker::as_one_host(router), stop.clone(), SHUTDOWN_GRACE)));
     tracing::info!(node.name = %config.node_name, version = env!("CARGO_PKG_VERSION"), commit, "the daemon is ready");
     systemd::notify_ready();
     wait_for_signal().await?;

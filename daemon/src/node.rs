@@ -235,6 +235,7 @@ impl NodeServices {
             files,
             root: self.config.root.clone(),
             api_socket: crate::api::tasks::socket(&self.config),
+            cluster_socket: crate::api::tasks::cluster_socket(&self.config),
             parallel_starts: PARALLEL_STARTS,
             named_resources: self.config.generic.named.clone(),
         }))

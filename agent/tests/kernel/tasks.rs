@@ -60,6 +60,7 @@ impl Node {
             files: files.clone(),
             root: parts.dir.path().into(),
             api_socket: parts.dir.path().join("api.sock"),
+            cluster_socket: parts.dir.path().join("all.sock"),
             parallel_starts: 4,
             named_resources: Vec::new(),
         });

@@ -18,9 +18,10 @@ use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{StorageOrder, Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
-use skep_proto::model::{ContainerId, NodeId};
+use skep_proto::model::{ContainerId, NodeId, Timestamp};
 
 use crate::engine::{Attached, LogBatches, TerminalSize};
+use crate::events::Event;
 use crate::image_transfer::{Archive, SharedManifest};
 use crate::{BoxDuplex, ControlError, EngineError, Swarm};
 
@@ -107,6 +108,9 @@ pub trait RemoteEngines: RemoteImages {
     async fn survey(&self, node: NodeId, query: &SurveyQuery) -> Result<Survey, RemoteError>;
 
     async fn order_storage(&self, node: NodeId, order: &StorageOrder) -> Result<(), RemoteError>;
+
+    /// The events of a node's containers of applied services. The stream ends with the connection.
+    async fn applied_events(&self, node: NodeId, since: Timestamp) -> Result<BoxStream<'static, Event>, RemoteError>;
 
     /// How far moves to a node, its backups and its restores are, by volume.
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError>;

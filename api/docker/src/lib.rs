@@ -13,6 +13,7 @@ mod list;
 mod listener;
 mod log_lines;
 mod names;
+mod one_host;
 mod peer;
 mod podman;
 mod proxy;
@@ -36,6 +37,7 @@ use tokio_util::task::TaskTracker;
 
 pub use access::{for_repository, read_only, with_tokens};
 pub use listener::{Listener, TlsSettings};
+pub use one_host::as_one_host;
 pub use remote::HttpEngines;
 pub use serve::{bind_unix, give_to_group, serve, serve_connection};
 pub use state::Host;
@@ -107,6 +109,8 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     let routes = routes
         .merge(routes::sent_files::node_routes())
         .merge(routes::stack_storage::node_routes())
+        .merge(routes::container_list::node_routes())
+        .merge(routes::events::node_routes())
         .merge(routes::history::node_routes());
     let routes = routes.with_state(local);
     api_version::layer(with_not_found(routes), version)

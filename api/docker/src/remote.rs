@@ -19,10 +19,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use skep_backend::engine::{Attached, LogBatches, TerminalSize};
+use skep_backend::events::Event;
 use skep_backend::image_transfer::{Archive, SharedManifest};
 use skep_backend::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
 use skep_backend::{BoxDuplex, RemoteEngines, RemoteError};
 use skep_docker_json::stdcopy::{Decoder, Framing, MARKED};
+use skep_docker_json::types::container::ContainerSummary;
 use skep_proto::model::doctor::{Question, Report};
 use skep_proto::model::engine::{ExecConfig, LogLine, LogQuery, Output};
 use skep_proto::model::history::{Failures, HistoryQuery, LoadHistory};
@@ -33,7 +35,7 @@ use skep_proto::model::sent_files::{VolumeAnswer, VolumeQuestion};
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{StorageOrder, Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
-use skep_proto::model::{ContainerId, NodeId};
+use skep_proto::model::{ContainerId, NodeId, Timestamp};
 use skep_proto::percent;
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::{ReaderStream, StreamReader};
@@ -68,6 +70,11 @@ pub struct HttpEngines(Arc<dyn EngineStreams>);
 impl HttpEngines {
     pub fn new(streams: Arc<dyn EngineStreams>) -> Self {
         Self(streams)
+    }
+
+    /// A node's answer to this query of `GET /containers/json`.
+    pub(crate) async fn containers(&self, node: NodeId, query: &str) -> Result<Vec<ContainerSummary>, RemoteError> {
+        read(self.call(node, Request::get(format!("/skep/containers/node?{query}")), None).await?).await
     }
 
     async fn send(&self, node: NodeId, request: Builder, json: Option<String>) -> Result<Response, RemoteError> {
@@ -295,6 +302,14 @@ impl RemoteEngines for HttpEngines {
         let answer = chunks(self.call(node, Request::post("/skep/logs/node"), Some(query)).await?);
         let lines = FramedRead::new(StreamReader::new(answer), LinesCodec::new_with_max_length(MAX_BATCH));
         Ok(lines.map(|line| Ok(serde_json::from_str(&line.map_err(io::Error::other)?)?)).boxed())
+    }
+
+    async fn applied_events(&self, node: NodeId, since: Timestamp) -> Result<BoxStream<'static, Event>, RemoteError> {
+        let answer = chunks(self.call(node, Request::get(format!("/skep/events/node?since={}", since.0)), None).await?);
+        let lines = FramedRead::new(StreamReader::new(answer), LinesCodec::new_with_max_length(MAX_BATCH));
+        Ok(lines
+            .scan((), |(), line| std::future::ready(line.ok().and_then(|line| serde_json::from_str(&line).ok())))
+            .boxed())
     }
 
     async fn failures(&self, node: NodeId, query: &HistoryQuery) -> Result<Failures, RemoteError> {

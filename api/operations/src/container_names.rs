@@ -1,4 +1,4 @@
-//! The `container_name` of a Compose file, as a name for the container of a service's task.
+//! The `container_name` of a Compose file, or else `PROJECT-SERVICE-NUMBER`, as a name for the container of a service's task.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use skep_backend::ControlError;
 use skep_backend::control::ContainerLocation;
 use skep_backend::state::ClusterState;
 use skep_proto::labels::CONTAINER_NAME_LABEL;
+use skep_proto::model::compose::ComposeService;
 use skep_proto::model::{ContainerId, Service, TaskState};
 
 /// The service that has the name.
@@ -17,7 +18,8 @@ pub fn service(state: &dyn ClusterState, name: &str) -> Result<Option<Arc<Servic
     let mut services = state.services();
     services.retain(|service| {
         !service.pending_delete
-            && service.spec.annotations.labels.get(CONTAINER_NAME_LABEL).is_some_and(|own| own == name)
+            && (service.spec.annotations.labels.get(CONTAINER_NAME_LABEL).is_some_and(|own| own == name)
+                || slot(service, name).is_some())
     });
     match services.len() {
         0 | 1 => Ok(services.pop()),
@@ -31,8 +33,10 @@ pub fn service(state: &dyn ClusterState, name: &str) -> Result<Option<Arc<Servic
 /// Those of [`service`].
 pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLocation>, ControlError> {
     let Some(service) = service(state, name)? else { return Ok(None) };
+    let slot = slot(&service, name.trim_start_matches('/'));
     let started = state.tasks_of(service.id).into_iter().filter(|task| {
         task.status.state >= TaskState::Starting
+            && slot.is_none_or(|slot| slot == task.slot.max(1))
             && !skep_proto::model::release::is_step(task.spec_version)
             && ![TaskState::Rejected, TaskState::Orphaned].contains(&task.status.state)
     });
@@ -41,6 +45,10 @@ pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLoca
         (!task.status.state.is_terminal(), is_wanted, std::cmp::Reverse(task.slot), task.meta.created_at)
     });
     Ok(best.and_then(|task| Some(ContainerLocation { container: ContainerId::of_task(task.id, 0), node: task.node? })))
+}
+
+fn slot(service: &Service, name: &str) -> Option<u32> {
+    ComposeService::of(&service.spec)?.slot_named(name)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 pub mod access;
 mod actions;
+pub mod applied;
 mod container_names;
 pub mod documents;
 mod exec;

@@ -13,12 +13,17 @@ pub fn socket(config: &Config) -> PathBuf {
     config.run_dir.join("api.sock")
 }
 
-/// Opens it. That must happen before a task starts, which would otherwise mount the socket of an earlier daemon.
+/// For applied services, which expect all containers of their one host.
+pub fn cluster_socket(config: &Config) -> PathBuf {
+    config.run_dir.join("all.sock")
+}
+
+/// Opens both. That must happen before a task starts, which would otherwise mount the socket of an earlier daemon.
 ///
 /// # Errors
 /// When the socket cannot be made.
-pub async fn listen(config: &Config) -> anyhow::Result<Listener> {
-    super::bind(&socket(config), &config.api).await
+pub async fn listen(config: &Config) -> anyhow::Result<[Listener; 2]> {
+    Ok([super::bind(&socket(config), &config.api).await?, super::bind(&cluster_socket(config), &config.api).await?])
 }
 
 /// Whether the host has a socket at Docker's path, or gets one from this daemon.

@@ -10,6 +10,7 @@ pub mod canary;
 pub mod certificate;
 pub mod cgroup;
 pub mod cluster;
+pub mod compose;
 pub mod constraint;
 pub mod container;
 pub mod dependency;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use super::engine::{Container, ContainerRestart};
 use super::mount_source::MountSource;
 
@@ -94,8 +95,8 @@ impl Container {
     /// The service for which `docker compose up` has made it in that project.
     pub fn compose_service(&self, project: &str) -> Option<&str> {
         let label = |key: &str| self.config.spec.labels.get(key).map(String::as_str);
-        let is_of_project = self.config.task.is_none() && label("com.docker.compose.project") == Some(project);
-        let is_one_off = label("com.docker.compose.oneoff") == Some("True");
-        if is_of_project && !is_one_off { label("com.docker.compose.service") } else { None }
+        let is_of_project = self.config.task.is_none() && label(PROJECT_LABEL) == Some(project);
+        let is_one_off = label(ONE_OFF_LABEL) == Some("True");
+        if is_of_project && !is_one_off { label(SERVICE_LABEL) } else { None }
     }
 }

@@ -19,6 +19,7 @@ mod client_only;
 mod clients;
 mod cloned_node;
 mod compose;
+mod compose_habits;
 mod connect;
 mod container_keys;
 mod container_settings;

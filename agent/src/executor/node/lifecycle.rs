@@ -120,7 +120,7 @@ impl NodeExecutor {
         }
         let (network, spec) = (prepared.connection.mode(), prepared.containers[index].0.clone());
         let mut config = plan::container_config(unit, spec, self.node, index, network, &self.description.hostname);
-        self.provide_socket(&mut config.spec);
+        self.provide_socket(unit, &mut config.spec);
         // Until the container exists: its configuration is the record of the resources that it uses.
         let _choosing = self.choose_resources(unit, &mut config).await?;
         for warning in self.runner.create(config, &prepared.images[index]).await? {

@@ -58,6 +58,8 @@ pub struct ExecutorParts {
     pub root: PathBuf,
     /// The socket that tasks get in place of Docker's, if the node lacks that.
     pub api_socket: PathBuf,
+    /// The same, with the containers of applied services on other nodes.
+    pub cluster_socket: PathBuf,
     /// Containers of tasks that are created or started at a time.
     pub parallel_starts: usize,
     /// Named generic resources of the node, as (kind, name).
@@ -73,6 +75,7 @@ pub struct NodeExecutor {
     files: Files,
     root: PathBuf,
     api_socket: PathBuf,
+    cluster_socket: PathBuf,
     named_resources: Vec<(String, String)>,
     starts: Arc<Semaphore>,
     prepared: Mutex<BTreeMap<TaskId, Prepared>>,
@@ -106,6 +109,7 @@ impl NodeExecutor {
             files,
             root,
             api_socket,
+            cluster_socket,
             parallel_starts,
             named_resources,
         } = parts;
@@ -117,6 +121,7 @@ impl NodeExecutor {
             files,
             root,
             api_socket,
+            cluster_socket,
             named_resources,
             starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
             prepared: Mutex::default(),

@@ -187,6 +187,7 @@ pub fn container_config(
     hostname: &str,
 ) -> ContainerConfig {
     spec.labels.extend(unit.swarm_labels(node));
+    spec.labels.extend(unit.compose_service().iter().flat_map(|service| service.labels(unit.task.slot)));
     if spec.pod.is_some() {
         spec.mounts.extend(folder_mounts(&spec, index));
         share_with_others(unit, &mut spec);

@@ -47,6 +47,7 @@ pub(crate) async fn create(
     let drawn = names::generate(id, 0);
     let name = if query.name.is_empty() { &drawn } else { &query.name };
     let mut new = container_config::read(id, name, body)?;
+    crate::one_host::check_creation(&app, &new.config.spec.labels).await?;
     warnings.extend(skep_proto::settings::mistakes::of_plain_container(&new.config.spec));
     warnings.extend(super::volumes::unprotected(&app, &new.config.spec).await);
     warnings.extend(super::volumes::check_owners(&app, &new.config.spec).await?);

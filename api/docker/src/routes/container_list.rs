@@ -1,10 +1,12 @@
-//! Listing this node's containers.
+//! Listing containers.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
+use axum::routing::get;
+use axum::{Extension, Router};
 use serde::Deserialize;
 use skep_backend::{Engine, EngineError};
 use skep_docker_json::spec::container_view::Size;
@@ -17,7 +19,8 @@ use skep_proto::model::service::Protocol;
 use super::ancestors::descendants;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Query};
-use crate::state::App;
+use crate::one_host::{OneHost, Scope};
+use crate::state::{App, Local};
 
 #[derive(Deserialize)]
 pub(crate) struct ListQuery {
@@ -33,12 +36,47 @@ pub(crate) struct ListQuery {
     filters: Filters,
 }
 
-/// `GET /containers/json` (Engine API, Container, "List containers").
+impl ListQuery {
+    fn limit(&self) -> Option<usize> {
+        self.limit.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0)
+    }
+
+    /// Whether it names a container, which only this node knows.
+    fn has_bounds(&self) -> bool {
+        self.since.iter().chain(&self.before).any(|name| !name.is_empty())
+            || ["since", "before"].iter().any(|key| !self.filters.get(key).is_empty())
+    }
+}
+
+pub(crate) fn node_routes() -> Router<Local> {
+    Router::new().route("/skep/containers/node", get(on_node))
+}
+
+/// `GET /containers/json` (Engine API, Container, "List containers"). With a filter for Compose's project label, a
+/// manager lists the containers of applied services on all nodes.
 pub(crate) async fn list(
     State(app): State<App>,
     version: ApiVersion,
+    socket: Option<Extension<OneHost>>,
+    RawQuery(text): RawQuery,
     Query(query): Query<ListQuery>,
 ) -> Result<axum::Json<Vec<json::ContainerSummary>>, ApiError> {
+    let (scope, limit, has_bounds) = (Scope::of(socket, &query.filters), query.limit(), query.has_bounds());
+    let mut shown = on_node(State(app.local.clone()), version, Query(query)).await?;
+    if let (Some(scope), false) = (scope, has_bounds) {
+        scope.complete(&app, &text.unwrap_or_default(), &mut shown).await?;
+        shown.truncate(limit.unwrap_or(usize::MAX));
+    }
+    Ok(shown)
+}
+
+/// `GET /skep/containers/node`: between nodes: the containers of one node.
+async fn on_node(
+    State(local): State<Local>,
+    version: ApiVersion,
+    Query(query): Query<ListQuery>,
+) -> Result<axum::Json<Vec<json::ContainerSummary>>, ApiError> {
+    let limit = query.limit();
     let filters = query.filters;
     filters.only(&[
         "ancestor",
@@ -68,20 +106,19 @@ pub(crate) async fn list(
             return Err(ApiError::bad_request(format!("unrecognised filter value for health: {word}")));
         }
     }
-    let limit = query.limit.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0);
     // A filter by state or exit code, or a limit, includes stopped containers.
     let all = query.all.0 || limit.is_some() || !filters.get("status").is_empty() || !filters.get("exited").is_empty();
-    let containers = app.engine().containers(all).await?;
-    let bounds = Bounds::read(&app, &filters, query.before, query.since).await?;
-    let descendants = descendants(app.engine(), &filters.get("ancestor"), &containers).await;
-    let now = (app.local.clock)();
+    let containers = local.engine.containers(all).await?;
+    let bounds = Bounds::read(&local, &filters, query.before, query.since).await?;
+    let descendants = descendants(&local.engine, &filters.get("ancestor"), &containers).await;
+    let now = (local.clock)();
     let mut shown = Vec::new();
     for container in &containers {
         let is_descendant = descendants.as_ref().is_none_or(|images| images.contains(&container.image_id));
         if is_descendant && matches(container, &filters, &bounds)? {
-            let size = if query.size.0 { size_of(app.engine(), container).await } else { None };
+            let size = if query.size.0 { size_of(&local.engine, container).await } else { None };
             let mut line = container_view::summary(container, now, size);
-            if is_outdated(&app, container).await {
+            if is_outdated(&local, container).await {
                 line.image.clone_from(&container.image_id);
             }
             if version < ApiVersion(1, 46) {
@@ -97,9 +134,9 @@ pub(crate) async fn list(
 }
 
 /// Whether the container's image name refers to another image since, or to none.
-async fn is_outdated(app: &App, container: &Container) -> bool {
+async fn is_outdated(local: &Local, container: &Container) -> bool {
     let name = &container.config.spec.image;
-    match app.engine().image(name).await {
+    match local.engine.image(name).await {
         Ok(image) => image.id != container.image_id,
         // A name with a digest can only mean this image, even after it was removed.
         Err(EngineError::NoSuchImage(_)) => !name.contains('@'),
@@ -122,7 +159,7 @@ struct Bounds {
 
 impl Bounds {
     async fn read(
-        app: &App,
+        local: &Local,
         filters: &Filters,
         before: Option<String>,
         since: Option<String>,
@@ -131,10 +168,10 @@ impl Bounds {
             |key: &str, older: Option<String>| filters.get(key).pop_first().or(older).filter(|name| !name.is_empty());
         let mut bounds = Self { before: None, since: None };
         if let Some(reference) = named("before", before) {
-            bounds.before = Some(app.engine().container(&reference).await?.created_at);
+            bounds.before = Some(local.engine.container(&reference).await?.created_at);
         }
         if let Some(reference) = named("since", since) {
-            bounds.since = Some(app.engine().container(&reference).await?.created_at);
+            bounds.since = Some(local.engine.container(&reference).await?.created_at);
         }
         Ok(bounds)
     }

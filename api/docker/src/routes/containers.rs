@@ -108,11 +108,13 @@ struct RemoveQuery {
 async fn remove(
     State(local): State<Local>,
     Path(id): Path<String>,
+    headers: http::HeaderMap,
     Query(query): Query<RemoveQuery>,
 ) -> Result<StatusCode, ApiError> {
     if query.link.0 {
         return Err(ApiError::conflict("Conflict, cannot remove the default link name of the container"));
     }
+    crate::one_host::check_removal(&local, &id, &headers).await?;
     local.engine.remove(&id, query.force.0, query.v.0).await?;
     Ok(StatusCode::NO_CONTENT)
 }

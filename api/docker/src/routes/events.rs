@@ -5,27 +5,47 @@
 
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
+use axum::{Extension, Router};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::HeaderMap;
 use serde::Deserialize;
 use skep_backend::events::{Behind, Event, EventFeed, EventKind};
 use skep_docker_json::time::parse_time;
 use skep_docker_json::types::system::{Actor, EventMessage};
+use skep_proto::model::Timestamp;
 use skep_proto::reference::Parts;
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Query};
-use crate::state::App;
+use crate::one_host::{OneHost, Scope, applied_project};
+use crate::state::{App, Local};
 use crate::stream::{ndjson, negotiated};
 
 const NANOS_PER_MS: u64 = 1_000_000;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new().route("/events", get(follow))
+}
+
+pub(crate) fn node_routes() -> Router<Local> {
+    Router::new().route("/skep/events/node", get(on_node))
+}
+
+#[derive(Deserialize)]
+struct NodeQuery {
+    /// Milliseconds since the epoch.
+    since: u64,
+}
+
+/// `GET /skep/events/node`: between nodes: the events of a node's containers of applied services.
+async fn on_node(State(local): State<Local>, Query(query): Query<NodeQuery>) -> Response {
+    let EventFeed { mut past, live } = local.engine.events();
+    past.retain(|event| event.at.0 >= query.since);
+    let all = stream::iter(past).chain(live.scan((), |(), event| std::future::ready(unless_behind(event))));
+    ndjson(all.filter(|event| std::future::ready(applied_project(&event.attributes).is_some())).boxed())
 }
 
 #[derive(Deserialize)]
@@ -44,6 +64,7 @@ async fn follow(
     State(app): State<App>,
     version: ApiVersion,
     headers: HeaderMap,
+    socket: Option<Extension<OneHost>>,
     Query(query): Query<EventsQuery>,
 ) -> Result<Response, ApiError> {
     let moment = |text: &str| parse_time(text).map_err(ApiError::bad_request);
@@ -59,6 +80,10 @@ async fn follow(
     // Without a control plane (no manager, or no leader) there are only this node's events.
     if let Ok(control) = app.backend.swarm.control() {
         feeds.push(control.events());
+        feeds.extend(Scope::of(socket, &filters).map(|scope| {
+            let since = since.map_or_else(&*app.backend.clock, |nanos| Timestamp(nanos / NANOS_PER_MS));
+            EventFeed { past: Vec::new(), live: app.backend.applied_events(scope.project, since).map(Ok).boxed() }
+        }));
     }
     let (past, live): (Vec<_>, Vec<_>) = feeds.into_iter().map(|EventFeed { past, live }| (past, live)).unzip();
     let mut past: Vec<Event> = past.concat();
@@ -173,8 +198,6 @@ fn show(event: &Event) -> EventMessage {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::Timestamp;
-
     use super::*;
 
     fn event(kind: EventKind, action: &str, attributes: &[(&str, &str)]) -> Event {

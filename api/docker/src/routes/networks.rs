@@ -146,6 +146,7 @@ async fn inspect(
     app: App,
     version: ApiVersion,
     Path(id): Path<String>,
+    headers: http::HeaderMap,
     Query(query): Query<InspectQuery>,
 ) -> Result<axum::Json<json::Network>, ApiError> {
     if !["", "local", "swarm"].contains(&query.scope.as_str()) {
@@ -179,6 +180,7 @@ async fn inspect(
     }
     let mut shown = shown.ok_or_else(|| ApiError::not_found(format!("network {id} not found")))?;
     shown.status = (version >= ApiVersion(1, 52)).then(|| network::show_status(&shown));
+    shown.labels.iter_mut().for_each(|labels| crate::one_host::label_network(&app, &shown.name, labels, &headers));
     if !query.verbose.0 {
         shown.services.clear();
     }
@@ -218,6 +220,7 @@ async fn create(
     if PREDEFINED.contains(&name.as_str()) || name == "default" {
         return Err(ApiError::forbidden(format!("operation is not permitted on predefined {name} network")));
     }
+    crate::one_host::check_creation(&app, &body.labels).await?;
     let new = network::read(body)?;
     let taken = || ApiError::conflict(format!("network with name {name} already exists"));
     let local = app.engine().networks().await?;

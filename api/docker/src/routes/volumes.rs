@@ -13,6 +13,7 @@ use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::volume as json;
 use skep_operations::volumes::is_anonymous;
 use skep_proto::model::ContainerSpec;
+use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::engine::{Container, Volume};
 use skep_proto::model::{Labels, protection};
@@ -21,8 +22,6 @@ use skep_proto::settings::{self, mistakes};
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Json, Query};
 use crate::state::App;
-
-const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
@@ -69,9 +68,10 @@ async fn create(
     version: ApiVersion,
     Json(body): Json<json::VolumeCreate>,
 ) -> Result<(StatusCode, axum::Json<json::Volume>), ApiError> {
+    crate::one_host::check_creation(&app, &body.labels).await?;
     // The answer has no field for a warning. Compose gets one with its containers, so that a file can serve both it and
     // `skep apply`.
-    if !body.labels.contains_key(COMPOSE_PROJECT)
+    if !body.labels.contains_key(PROJECT_LABEL)
         && let Some(text) = why_unprotected(&app, &body.name, &body.labels, (&body.driver, &body.driver_opts))
     {
         return Err(ApiError::bad_request(text));
@@ -108,7 +108,7 @@ fn why_unprotected(app: &App, name: &str, labels: &Labels, (driver, options): (&
 /// Warnings for a container of Compose whose volumes ask for backups or standbys in vain.
 pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> {
     let mut warnings = Vec::new();
-    if spec.labels.contains_key(COMPOSE_PROJECT) {
+    if spec.labels.contains_key(PROJECT_LABEL) {
         for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Volume) {
             // One that does not exist yet gets the labels of its mount, which have their own warnings.
             let Ok(volume) = app.engine().volume(&mount.source).await else { continue };

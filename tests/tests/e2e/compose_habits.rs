@@ -1,0 +1,75 @@
+//! What users of Compose do on the second day, on an applied stack whose containers are on another node.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::ensure;
+use skep_tests::images::load_busybox;
+use skep_tests::{Lab, eventually};
+
+const COMPOSE: &str = r#"
+name: shop
+x-idle: &idle {image: "busybox:test", command: sh -c "echo up; sleep 9999", stop_signal: SIGKILL, restart: always}
+services:
+  db: {<<: *idle, ports: ["8080:80"], networks: [default, proxy], deploy: {placement: {constraints: [node.role==worker]}}}
+  proxy: {<<: *idle, volumes: ["/var/run/docker.sock:/docker.sock"], networks: [proxy], environment: [MODE]}
+networks: {proxy: {external: true}}
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
+    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
+    let run = |command: &mut Command| {
+        let output = command.current_dir(&dir).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    };
+    let skep = |line: &str| run(&mut lab.skep_command("m1", line)).unwrap();
+    let compose = |line: &str| {
+        let mut command = Command::new(std::env::var_os("COMPOSE").unwrap());
+        command.env("DOCKER_HOST", format!("unix://{}", lab.socket("m1"))).env("DOCKER_CONFIG", dir.path());
+        run(command.args(line.split(' ')))
+    };
+    load_busybox(&lab);
+    fs::write(dir.path().join("compose.yml"), COMPOSE).unwrap();
+    skep("node policy m1 --allow socket");
+    lab.docker("m1", "network create proxy").unwrap();
+    skep("apply --build");
+    assert_eq!(lab.docker("m1", "network ls --filter name=proxy --format {{.Driver}}").unwrap(), "overlay\n");
+
+    let states = || compose("ps --all --format {{.Name}}={{.State}}").unwrap();
+    assert_eq!(states(), "shop-db-1=running\nshop-proxy-1=running\n");
+    assert_eq!(compose("port db 80").unwrap(), "0.0.0.0:8080\n");
+    compose("cp compose.yml db:/kept").unwrap();
+    compose("stop db").unwrap();
+    assert_eq!(states(), "shop-db-1=exited\nshop-proxy-1=running\n");
+    compose("start").unwrap();
+    assert_eq!(compose("exec -T db cat /kept").unwrap(), COMPOSE);
+    assert_eq!(lab.docker("m1", "exec shop-db-1 cat /kept").unwrap(), COMPOSE);
+    assert!(compose("logs db").unwrap().contains("| up"));
+
+    let pid = lab.docker("m1", "inspect -f {{.State.Pid}} shop-proxy-1").unwrap();
+    let inside = |line: &str| skep(&format!("-H unix:///proc/{}/root/docker.sock {line}", pid.trim()));
+    assert!(inside("ps").contains("shop-db-1"));
+    compose("restart db").unwrap();
+    eventually("the socket has the events of the other node", || {
+        let until = std::time::UNIX_EPOCH.elapsed()?.as_secs() + 2;
+        let events = inside(&format!("events --since 1 --until {until} --filter event=start"));
+        ensure!(events.matches("com.docker.compose.service=db").count() == 3, "{events}");
+        Ok(())
+    });
+
+    fs::write(dir.path().join(".env"), "MODE=new").unwrap();
+    assert!(skep("apply --dry-run --service db").contains("no changes"));
+    assert!(skep("stack ps").contains("shop_db.1"));
+    assert_eq!(skep("service exec db cat /kept"), COMPOSE);
+    skep("system prune --force --volumes");
+    assert!(skep("system df --format {{.Type}}={{.Active}}").contains("Containers=1"));
+    for (line, advice) in
+        [("up -d", "skep apply"), ("run --rm db true", "skep service run"), ("down", "skep stack rm shop")]
+    {
+        let refusal = compose(line).unwrap_err();
+        assert!(refusal.contains(advice), "{line}: {refusal}");
+    }
+}
