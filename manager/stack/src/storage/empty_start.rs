@@ -135,6 +135,8 @@ impl Project<'_> {
             !wanted.services.contains_key(service)
                 && !wanted.directives.inactive.contains(service)
                 && (self.state.service_named(service).is_none()
+                    // An undo has brought it back.
+                    || last.is_none_or(|last| !last.services.contains_key(service))
                     || ownership("service", service, wanted, last) != Ownership::Foreign)
         };
         let (mut found, mut paths) = (Vec::new(), BTreeSet::new());
@@ -211,7 +213,12 @@ impl Project<'_> {
         if let StorageKind::NodePath { path, node } = &old.kind {
             return Some(format!("{path} on {}", self.node_names([node.as_ref()?])));
         }
-        let (name, nodes) = self.copies.get_key_value(&old.volume()?.replace(SLOT, "1"))?;
+        let name = &old.volume()?.replace(SLOT, "1");
+        let Some(nodes) = self.copies.get(name) else {
+            // Its node may not have reported it yet.
+            let mut users = self.existing.iter().filter(|one| one.spec.mounts().any(|mount| mount.source == *name));
+            return users.any(|user| !self.nodes_of(user).is_empty()).then(|| format!("the volume {name}"));
+        };
         // Many images declare a volume that they never write to.
         let is_unused = matches!(old.kind, StorageKind::Anonymous(_))
             && nodes

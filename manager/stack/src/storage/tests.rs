@@ -624,3 +624,11 @@ fn a_takeover_is_refused_if_it_would_wait_or_run_a_second_database() {
         assert!(refusal.starts_with(expected), "{refusal}");
     }
 }
+
+#[test]
+fn a_volume_that_no_node_has_reported_yet_is_data_too() {
+    let mut site = Site::new();
+    site.apply(&["db: volumes: ['a:/db']"], "a: ").unwrap();
+    site.start("db", "w2");
+    assert!(site.apply(&["pg: volumes: ['b:/db']"], "b: ").unwrap_err().starts_with("/db was a and is now b"));
+}
