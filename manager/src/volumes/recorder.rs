@@ -75,15 +75,17 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
 /// The newest task of each slot that runs, or has just ended by itself. An older one may have had a volume that an
 /// operator has removed since.
 fn last_to_run(state: &State, service: ServiceRef, now: Timestamp) -> Vec<&TaskRow> {
-    let has_run = |row: &TaskRow| match row.state {
+    let has_run = |handle: u32, row: &TaskRow| match row.state {
         TaskState::Running => true,
+        // It runs on without ever being healthy.
+        TaskState::Starting => state.in_place(handle).is_some(),
         TaskState::Complete | TaskState::Failed => now.since(Timestamp(row.updated_ms)) < REPORTED_WITHIN,
         _ => false,
     };
     let mut slots: BTreeMap<u32, &TaskRow> = BTreeMap::new();
-    for (_, row) in state.rows_of_service(service) {
+    for (handle, row) in state.rows_of_service(service) {
         let is_newest = slots.get(&row.slot).is_none_or(|known| known.created_index < row.created_index);
-        if row.slot > 0 && row.desired <= TaskState::Running && has_run(row) && is_newest {
+        if row.slot > 0 && row.desired <= TaskState::Running && has_run(handle, row) && is_newest {
             slots.insert(row.slot, row);
         }
     }
