@@ -50,7 +50,9 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     assert!(compose("logs db").unwrap().contains("| up"));
 
     let pid = lab.docker("m1", "inspect -f {{.State.Pid}} shop-proxy-1").unwrap();
-    let inside = |line: &str| skep(&format!("-H unix:///proc/{}/root/docker.sock {line}", pid.trim()));
+    let (program, socket) = (lab.skep_command("m1", "ps"), format!("unix:///proc/{}/root/docker.sock", pid.trim()));
+    let inside =
+        |line: &str| run(Command::new(program.get_program()).args(["-H", &socket]).args(line.split(' '))).unwrap();
     assert!(inside("ps").contains("shop-db-1"));
     compose("restart db").unwrap();
     eventually("the socket has the events of the other node", || {
