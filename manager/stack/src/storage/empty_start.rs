@@ -145,9 +145,14 @@ impl Project<'_> {
             for mount in member.spec.mounts() {
                 let Some(new) = Storage::of_mount(&member.spec, mount) else { continue };
                 let own = MountPoint::of(&member.spec, mount);
+                // One apply may change name, image and volume, as from MySQL to MariaDB.
+                let is_replaced =
+                    |was: &MountPoint| was.target == own.target && self.state.service_named(&was.service).is_some();
                 let is_own = |was: &MountPoint| {
                     (was.service == own.service && was.target == own.target)
-                        || (member.present.is_none() && was.is_like(&own) && has_left(&was.service))
+                        || (member.present.is_none()
+                            && (was.is_like(&own) || is_replaced(was))
+                            && has_left(&was.service))
                 };
                 // A client on the node sees what both folders have.
                 let is_seen = |old: &Storage| self.checkout.node.is_some() && old.volume().or(new.volume()).is_none();
