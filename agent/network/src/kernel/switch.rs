@@ -58,7 +58,7 @@ pub struct Attachment<'a> {
     pub netns: &'a Netns,
 }
 
-fn file(config: &Config, network: NetworkId) -> PathBuf {
+pub(super) fn file(config: &Config, network: NetworkId) -> PathBuf {
     config.switch_dir().join(network.to_string())
 }
 

@@ -12,6 +12,7 @@ use crate::nlattr::find;
 /// Bytes of `struct ifinfomsg`, which the attributes follow.
 const HEADER: usize = 16;
 const IFF_UP: u32 = 1;
+const IF_OPER_UP: u8 = 6;
 const IFLA_VXLAN_LOCAL: u16 = 4;
 const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
@@ -30,6 +31,8 @@ pub struct Link {
     /// Index of the bridge to which it is attached.
     pub bridge: Option<u32>,
     pub up: bool,
+    /// The kernel has acted on its carrier.
+    pub is_operational: bool,
     pub group: u32,
     /// Source address and UDP port of a VXLAN link.
     pub vxlan: Option<(IpAddr, u16)>,
@@ -45,6 +48,7 @@ impl Link {
         Some(Self {
             index: u32::from_ne_bytes(*header[4..].first_chunk()?),
             up: u32::from_ne_bytes(*header[8..].first_chunk()?) & IFF_UP != 0,
+            is_operational: fixed(attributes, libc::IFLA_OPERSTATE) == Some([IF_OPER_UP]),
             name: text(attributes, libc::IFLA_IFNAME)?,
             mtu: number(libc::IFLA_MTU).unwrap_or_default(),
             mac: fixed(attributes, libc::IFLA_ADDRESS).map(Mac),
@@ -73,7 +77,9 @@ fn text(attributes: &[u8], kind: u16) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use netlink_packet_core::Emitable;
-    use netlink_packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+    use netlink_packet_route::link::{
+        InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
+    };
 
     use super::*;
 
@@ -90,6 +96,7 @@ mod tests {
             LinkAttribute::Address(vec![2, 0, 0, 0, 0, 1]),
             LinkAttribute::Controller(3),
             LinkAttribute::Group(9),
+            LinkAttribute::OperState(State::Up),
             LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(options)]),
             LinkAttribute::IfName("vx0".into()),
         ];
@@ -103,7 +110,18 @@ mod tests {
         for local in ["192.0.2.1", "2001:db8::1"].map(|text| text.parse().unwrap()) {
             let (name, kind, mac) = ("vx0".into(), "vxlan".into(), Some(Mac([2, 0, 0, 0, 0, 1])));
             let vxlan = Some((local, 4790));
-            let link = Link { index: 7, name, mtu: 1370, mac, kind, bridge: Some(3), up: true, group: 9, vxlan };
+            let link = Link {
+                index: 7,
+                name,
+                mtu: 1370,
+                mac,
+                kind,
+                bridge: Some(3),
+                up: true,
+                is_operational: true,
+                group: 9,
+                vxlan,
+            };
             let bytes = encoded(local);
             assert_eq!(Link::parse(&bytes), Some(link));
             assert!((0..bytes.len()).all(|length| Link::parse(&bytes[..length]).is_none()));

@@ -1,5 +1,6 @@
 //! The kernel objects of a sandbox: its namespace, links and rules.
 
+mod carrier;
 pub(super) mod lifecycle;
 mod links;
 mod port_check;
@@ -162,6 +163,7 @@ pub fn add_links(inner: &Inner, netns: &Netns, record: &Record, links: &[Sandbox
     set_up_inside(netns, record, links)?;
     for link in links {
         set_parameters(netns, &record.sysctls(link))?;
+        carrier::wait(inner, &mut node, record, link).step("wait for the carrier of a link")?;
     }
     set_default_routes(netns, record)
 }
