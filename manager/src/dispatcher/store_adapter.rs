@@ -151,6 +151,10 @@ impl ClusterView for State {
         self.attachments_of_containers().map(|(handle, row, _)| facts(self, handle, row)).collect()
     }
 
+    fn service_as_of(&self, key: SpecKey) -> Option<Arc<Service>> {
+        Some(Arc::clone(&Self::spec(self, Self::services(self).reference(key.service)?, key.version)?.service))
+    }
+
     fn spec(&self, key: SpecKey) -> Option<Arc<AssignedSpec>> {
         let services = Self::services(self);
         let shared = Self::spec(self, services.reference(key.service)?, key.version)?;

@@ -107,6 +107,10 @@ pub trait ClusterView: Send + Sync {
     fn tasks_without_service(&self) -> Vec<TaskFacts>;
     /// The spec that tasks with this key were created from.
     fn spec(&self, key: SpecKey) -> Option<Arc<AssignedSpec>>;
+    /// The service as it was when that spec began.
+    fn service_as_of(&self, _key: SpecKey) -> Option<Arc<Service>> {
+        None
+    }
     /// Content of a secret or config; `None` when it was removed.
     fn file(&self, id: FileId) -> Option<FileContent>;
 }

@@ -55,19 +55,26 @@ fn is_single(spec: &ServiceSpec) -> bool {
 
 /// Routes may change without a new spec, so they are read from the service and not from the task's spec.
 fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
-    let service = view.service(task.service.filter(|_| may_start(view, task))?)?;
+    if !may_start(view, task) || release::is_step(task.spec_version) {
+        return None;
+    }
+    let (service, is_new) = (view.service(task.service?)?, task.state < TaskState::Running);
     if service.spec_version == task.spec_version {
         // A new service has no update, and may have taken its ports from one that was renamed.
         let is_updating = service
             .update_status
             .as_ref()
             .map_or(service.previous.is_none(), |status| status.state == UpdateState::Updating);
-        return AwaitedPorts::of(&service.spec, is_updating && task.state < TaskState::Running);
+        return AwaitedPorts::of(&service.spec, is_updating && is_new);
     }
-    AwaitedPorts::of(
-        &service.previous.as_ref().filter(|previous| previous.spec_version == task.spec_version)?.spec,
-        false,
-    )
+    // A task that is overtaken or rolled back keeps waiting, or it would count as ready without listening.
+    match &service.previous {
+        Some(previous) if previous.spec_version == task.spec_version => AwaitedPorts::of(&previous.spec, is_new),
+        Some(_) | None => AwaitedPorts::of(
+            &view.service_as_of(SpecKey { service: service.id, version: task.spec_version })?.spec,
+            is_new,
+        ),
+    }
 }
 
 /// Whether its container has a start before it, or is starting.

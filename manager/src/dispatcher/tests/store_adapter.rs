@@ -214,3 +214,21 @@ async fn a_node_whose_record_is_deleted_is_refused_and_has_no_role() {
     stop.cancel();
     watching.await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_task_that_is_rolled_back_keeps_waiting_for_its_ports() {
+    let log = Log::new();
+    let _world = world(&log).await;
+    let release = |awaited_ports: Vec<u16>| {
+        let mut service = Service::clone(log.store.view().services().get(ServiceId(5)).unwrap());
+        service.spec.task.force_update += 1;
+        service.spec.update.get_or_insert_default().awaited_ports = awaited_ports;
+        log.commit(Change::update(&service));
+    };
+    release(vec![80]);
+    let task = log.assigned(1, 1);
+    release(Vec::new());
+    let view: Arc<dyn crate::dispatcher::store_api::ClusterView> = log.store.view();
+    let assigned = crate::dispatcher::session::derive::assigned(&*view, &view.task(task).unwrap(), NodeId(1));
+    assert_eq!(assigned.unwrap().awaited.map(|awaited| awaited.ports), Some(vec![80]));
+}
