@@ -37,13 +37,15 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
     if let (Some("build"), Ok(control)) = (kind, app.control()) {
         crate::routes::build_logins::add(&mut request, &skep_operations::logins::stored(&*control.state()));
     }
+    if let (Some(verb @ ("start" | "restart")), Some(id)) = (verb, &id) {
+        match app.backend.replace_task_of(id, verb == "restart").await {
+            Ok(true) => return StatusCode::NO_CONTENT.into_response(),
+            Ok(false) => {}
+            Err(error) => return ApiError::from(error).into_response(),
+        }
+    }
     let location = match (kind, &id) {
         (Some("containers"), Some(id)) => match app.backend.locate_container(id).await {
-            Ok(Location::Here) if verb == Some("restart") => match app.backend.restart_named(id).await {
-                Ok(true) => return StatusCode::NO_CONTENT.into_response(),
-                Ok(false) => locate_named(&app, id, &mut request).await,
-                Err(error) => Err(error),
-            },
             Ok(Location::Here) => locate_named(&app, id, &mut request).await,
             other => other,
         },

@@ -16,6 +16,7 @@ pub mod locate;
 pub mod logins;
 pub mod logs;
 pub mod pod_network;
+mod replacement;
 mod snapshots;
 mod stack_volumes;
 pub mod stream_end;

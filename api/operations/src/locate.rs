@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use skep_backend::control::ContainerLocation;
 use skep_backend::{ControlError, ControlPlane, EngineError};
-use skep_proto::model::action::Action;
 use skep_proto::model::{Availability, ContainerId, Node, NodeId, NodeState};
 
 use crate::Backend;
@@ -39,23 +38,6 @@ impl Backend {
             }
             _ => Ok(None),
         }
-    }
-
-    /// Replaces the task whose container has this `container_name`, unless its node can start that again. Returns
-    /// whether it has.
-    ///
-    /// # Errors
-    /// Those of [`Self::locate_named`] and [`Self::perform`].
-    pub async fn restart_named(&self, name: &str) -> Result<bool, ControlError> {
-        if self.locate_named(name).await?.is_none() {
-            return Ok(false);
-        }
-        let state = self.control()?.state();
-        let Some(service) = crate::container_names::service(&*state, name)? else { return Ok(false) };
-        if state.tasks_of(service.id).iter().any(|task| task.in_place().is_some()) {
-            return Ok(false);
-        }
-        self.perform(&Action::Restart { service: service.id.to_string() }).await.map(|()| true)
     }
 
     /// Finds an exec session by its id, which starts with its container's id.

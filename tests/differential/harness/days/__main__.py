@@ -28,7 +28,7 @@ def main() -> int:
     if given.print:
         print("\n".join(f"{name}: {'; '.join(each)}" for each, name in names.items()))
         return 0
-    if faults := judge.faults_of_table((HOME / "../.." / MANUAL).read_text(), verdict.ROWS):
+    if faults := judge.faults_of_table((HOME / "../.." / MANUAL).read_text(), verdict.ROWS | verdict.OTHER_ROWS):
         sys.exit(f"{MANUAL}: {', '.join(faults)}")
     if any(doctest.testmod(module).failed for module in (generate, runner, shorten, steps, verdict)):
         sys.exit("the harness fails its examples")

@@ -5,13 +5,16 @@ from collections.abc import Callable, Iterator, Set
 
 from days import processes
 from days.observe import mark, observe
-from days.project import CONF, Project, Slot
+from days.project import Project, Slot
+from days.rows import events
 from days.steps import NODE_STEPS, Day, after, kind_of
 from days.user import Outcome, User
 from days.verdict import OPTIONAL, REFUSED, Difference, View, compare
 
 # Seconds in which an engine must arrive at the expected state.
 PATIENCE = 45
+# Seconds between two observations, each of which starts processes in every container.
+POLL = 1.5
 # Seconds for which that state must last, where the fault would be a later restart. Swarm's delay is five.
 LASTS = {"stop": 12, "compose-stop": 12, "crash": 12, "sicken": 4, "reboot": 12}
 # Steps whose output is compared.
@@ -66,29 +69,13 @@ class Player:
 
     def _compare(self, at: int, step: str, docker: View, result: View) -> list[Difference]:
         def differences(view: View) -> list[Difference]:
-            return list(compare(at, docker, view | result, self.kinds, set(self._events(step))))
+            found = events(step, self.earlier, self.project, self.running, processes.find(self.slot))
+            return list(compare(at, docker, view | result, self.kinds, set(found)))
 
         def is_settled(view: View) -> bool:
             return not any(each.is_fault() and each.verdict != "result" for each in differences(view))
 
         return differences(self._wait(step, is_settled))
-
-    def _events(self, step: str) -> Iterator[str]:
-        """What can explain that a service's container was replaced or kept."""
-        yield kind_of(step)
-        earlier, files = self.earlier.files, self.project.files
-        nodes = {process.role: process.node for process in self.running}
-        for process in processes.find(self.slot):
-            # A drain can bring a service back to its node. Other moves are for applies that join storage.
-            has_moved = nodes.get(process.role) != process.node and earlier.mounts() != files.mounts()
-            if has_moved or step == "drain" or self.earlier.phase == "compose":
-                yield f"moved-containers {process.service}"
-        for role in earlier.services.keys() & files.services.keys():
-            service = files.services[role]
-            if earlier.conf_version != files.conf_version and (CONF, "ro") in service.mounts.values():
-                yield f"sent-files {service.name}"
-            if "publish" in service.traits ^ earlier.services[role].traits:
-                yield f"published-ports {service.name}"
 
     def _wait(self, step: str, is_expected: Callable[[View], bool]) -> View:
         """The view once it has been as expected for long enough, or else the last one."""
@@ -99,7 +86,7 @@ class Player:
             since = (since or now) if is_expected(view) else None
             if (now - since >= LASTS.get(kind_of(step), 0)) if since else (now > deadline):
                 return view
-            time.sleep(1.5)
+            time.sleep(POLL)
 
     def _is_complete(self, view: View) -> bool:
         """Whether all that should run on Docker does, and answers."""

@@ -12,7 +12,9 @@ View = dict[str, str]
 ESSENTIAL = {"result", "running", "data", "writers"}
 OPTIONAL = {"restarts", "own-files", "names", "container-names", "own-address", "ports", "socket-list"}
 # The rows of the manual's table of differences.
-ROWS = {"moved-containers", "sent-files", "published-ports", "anonymous-volumes"}
+ROWS = {"moved-containers", "ended-containers", "sent-files", "published-ports", "anonymous-volumes"}
+# The rows that no day can show.
+OTHER_ROWS = {"reboots", "unhealthy-replicas", "unchanged-services", "network-namespaces", "secrets-in-memory"}
 REFUSED = "refused"
 
 
