@@ -14,7 +14,7 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns [`Ports::Open`] or [`Ports::Closed`]. The ports are read again on each probe, since a route may be corrected
-/// meanwhile. Without `started_at` there is no time limit.
+/// during the wait. Without `started_at` there is no time limit.
 ///
 /// # Cancel safety
 /// Safe.

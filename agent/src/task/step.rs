@@ -156,7 +156,10 @@ pub fn step(situation: &Situation) -> Step {
 
 /// `None` where a task that restarts in place is like any other.
 fn keep_up(situation: &Situation) -> Option<Step> {
-    let policy = situation.in_place.as_ref().filter(|_| situation.reached >= TaskState::Starting)?;
+    let policy = situation.in_place.as_ref()?;
+    if situation.reached < TaskState::Starting {
+        return None;
+    }
     match &situation.containers {
         Containers::Ended(exit) => {
             exit.cause.filter(|cause| *cause != Cause::Exited || is_restarted(policy, exit)).map(Step::Restart)

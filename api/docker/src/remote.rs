@@ -307,9 +307,16 @@ impl RemoteEngines for HttpEngines {
     async fn applied_events(&self, node: NodeId, since: Timestamp) -> Result<BoxStream<'static, Event>, RemoteError> {
         let answer = chunks(self.call(node, Request::get(format!("/skep/events/node?since={}", since.0)), None).await?);
         let lines = FramedRead::new(StreamReader::new(answer), LinesCodec::new_with_max_length(MAX_BATCH));
-        Ok(lines
-            .scan((), |(), line| std::future::ready(line.ok().and_then(|line| serde_json::from_str(&line).ok())))
-            .boxed())
+        // A broken connection ends the feed. An event of a later release must not, or it would be asked for again.
+        let decode = move |line: String| match serde_json::from_str(&line) {
+            Ok(event) => Some(event),
+            Err(error) => {
+                tracing::warn!(node.id = %node, %error, "cannot read an event of another node");
+                None
+            }
+        };
+        let lines = lines.scan((), |(), line| std::future::ready(line.ok()));
+        Ok(lines.filter_map(move |line| std::future::ready(decode(line))).boxed())
     }
 
     async fn failures(&self, node: NodeId, query: &HistoryQuery) -> Result<Failures, RemoteError> {

@@ -42,7 +42,7 @@ pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
 
 impl Backend {
     /// The events of these containers on other nodes, from `since` on. It never ends: a node that was out of reach is asked
-    /// for what it has recorded meanwhile.
+    /// for the events since its last one.
     pub fn applied_events(&self, project: Option<String>, since: Timestamp) -> BoxStream<'static, Event> {
         let mut ticks = tokio::time::interval(POLL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

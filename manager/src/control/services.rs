@@ -140,7 +140,7 @@ pub(super) fn status_of(service: &Arc<Service>, state: &State) -> ServiceStatus 
     let rows = rows.flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
     let is_lost = |row: &&TaskRow| row.is_live() && !row.is_step() && must_move(state, row) == Some(MustMove::Lost);
     let lost = Vec::from_iter(rows.filter(is_lost));
-    let restarting = state.services().reference(service.id).filter(|_| service.spec.task.restarts_in_place);
+    let restarting = if service.spec.task.restarts_in_place { state.services().reference(service.id) } else { None };
     let idle = restarting.into_iter().flat_map(|service| state.rows_of_service(service)).filter(|(handle, row)| {
         row.is_running() && in_place::has_no_process(state, *handle) && !(may_have_lost && is_lost(row))
     });

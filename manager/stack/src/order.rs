@@ -16,7 +16,10 @@ pub fn prepare(targets: &mut [Target], is_return: bool, completed: &BTreeSet<Str
         let depths =
             depths(BTreeMap::from_iter(phase.iter().map(|target| (target.name.clone(), dependencies(target)))));
         phase.sort_by_key(|target| depths.get(&target.name).copied().unwrap_or(usize::MAX));
-        for target in phase.iter_mut().filter(|_| is_return) {
+        if !is_return {
+            continue;
+        }
+        for target in phase.iter_mut() {
             target.restore = Some(Restore { has_completed: completed.contains(&target.name) });
         }
     }

@@ -308,7 +308,7 @@ impl Task {
 
     /// The container of a live task that restarts in place, once it has been started.
     pub fn in_place(&self) -> Option<&PodStatus> {
-        self.status.pod.as_ref().filter(|_| self.spec.restarts_in_place && !self.status.state.is_terminal())
+        if self.spec.restarts_in_place && !self.status.state.is_terminal() { self.status.pod.as_ref() } else { None }
     }
 
     /// Whether a client has stopped its container, and can start it again.
