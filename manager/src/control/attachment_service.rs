@@ -31,7 +31,8 @@ impl AttachmentService {
 #[tonic::async_trait]
 impl Attachments for AttachmentService {
     async fn network(&self, request: Request<wire::NetworkRequest>) -> Result<Response<wire::NetworkResponse>, Status> {
-        let network = self.0.network_to_join(&request.get_ref().reference).await.map_err(|e| status(&e))?;
+        let network =
+            self.0.network_to_join(&request.get_ref().reference, caller(&request)?).await.map_err(|e| status(&e))?;
         Ok(Response::new(wire::NetworkResponse { network: Some((&*network).into()) }))
     }
 

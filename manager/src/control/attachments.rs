@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_backend::control::ControlError;
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::compose::ComposeService;
 use skep_proto::model::{ContainerId, Network, NetworkId, NodeId, TaskId, TaskState};
 
 use super::{Control, TIMEOUT, from_proposal, networks, refusal};
@@ -52,12 +54,15 @@ pub enum AttachError {
 }
 
 impl Control {
-    /// Finds a network that a container is to join.
+    /// Finds a network that a container of the node is to join. It is attachable if that may join.
     ///
     /// # Errors
     /// [`ControlError::NotFound`], and those of reading.
-    pub async fn network_to_join(&self, reference: &str) -> Result<Arc<Network>, ControlError> {
-        networks::find(&*self.read().await?, reference)
+    pub async fn network_to_join(&self, reference: &str, node: NodeId) -> Result<Arc<Network>, ControlError> {
+        let state = self.read().await?;
+        let mut network = networks::find(&state, reference)?;
+        Arc::make_mut(&mut network).spec.attachable = may_attach(&state, &network, node);
+        Ok(network)
     }
 
     /// Attaches a container; repeated calls return the same attachment.
@@ -67,7 +72,7 @@ impl Control {
     pub async fn attach(&self, request: &AttachRequest) -> Result<Attachment, AttachError> {
         let state = self.read().await?;
         let network = networks::find(&state, &request.network)?;
-        if !network.spec.attachable {
+        if !may_attach(&state, &network, request.node) {
             return Err(AttachError::NotAttachable(network.spec.annotations.name.clone()));
         }
         let task = match find_attachment(&state, request, network.id) {
@@ -226,6 +231,17 @@ fn attachments_on(state: &State, node: NodeId) -> impl Iterator<Item = (TaskRef,
         let attached = state.attached(handle)?;
         Some((row.reference(handle), state.networks().lookup(attached.network)?.id, attached))
     })
+}
+
+/// A network of a Compose project is open to plain containers, as its bridge was. Not on workers: they could then join
+/// the networks of tasks that they do not run.
+fn may_attach(state: &State, network: &Network, node: NodeId) -> bool {
+    let is_of_project = |stack: &String| {
+        state.services().values().filter_map(|one| ComposeService::of(&one.spec)).any(|one| one.project == stack)
+    };
+    network.spec.attachable
+        || (state.managers().any(|manager| manager.id == node)
+            && network.spec.annotations.labels.get(STACK_LABEL).is_some_and(is_of_project))
 }
 
 fn find_attachment(state: &State, request: &AttachRequest, network: NetworkId) -> Option<TaskRef> {

@@ -39,10 +39,15 @@ impl<'a> ComposeService<'a> {
         self.container_name.cloned().unwrap_or_else(|| format!("{}-{}-{}", self.project, self.key, slot.max(1)))
     }
 
+    /// `PROJECT-KEY-SLOT`, unless it has a `container_name`.
+    pub fn numbered_name(&self, slot: u32) -> Option<String> {
+        self.container_name.is_none().then(|| self.container_name(slot))
+    }
+
     /// The slot of `PROJECT-KEY-SLOT`.
     pub fn slot_named(&self, name: &str) -> Option<u32> {
         let slot = name.rsplit_once('-')?.1.parse().ok()?;
-        (self.container_name.is_none() && self.container_name(slot) == name).then_some(slot)
+        (self.numbered_name(slot)? == name).then_some(slot)
     }
 
     pub fn labels(&self, slot: u32) -> Labels {

@@ -191,3 +191,11 @@ fn an_apply_starts_a_failed_service_that_is_never_restarted() {
     let observed = Observed { stopped: ["demo_a".to_owned()].into(), ..applied(&wanted, Observed::default()) };
     assert_eq!(written(&plan(&wanted, &observed, PRUNE))["TaskTemplate"]["ForceUpdate"], 1);
 }
+
+#[test]
+fn a_network_becomes_internal_only_under_another_name() {
+    let with = |keys: &str| wanted(&format!("services: {{a: {{image: x}}}}\nnetworks: {{default: {{{keys}}}}}"));
+    let observed = applied(&with(""), Observed::default());
+    assert!(plan(&with("internal: true"), &observed, PRUNE).refusals[0].message.contains("another `name`"));
+    assert_eq!(plan(&with("internal: true, name: closed"), &observed, PRUNE).refusals, []);
+}

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skep_proto::model::compose::ComposeService;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, AwaitedPorts};
 use skep_proto::model::service::UpdateState;
@@ -177,20 +178,21 @@ pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
         && task.node.and_then(|node| view.node(node)).is_some_and(is_gone)
 }
 
-/// Names of a single task on a network: the aliases of its service that contain the slot.
+/// Names of a single task on a network: Compose's for its container, and the aliases that contain the slot.
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
     let service = task.service.filter(|_| !release::is_step(task.spec_version));
     let Some(service) = service.and_then(|id| view.service(id)) else { return Vec::new() };
+    let of_compose = ComposeService::of(&service.spec).and_then(|own| own.numbered_name(task.slot));
     // Most services have none, and this runs for each task: ids are read only where one is.
     let with_template = service.spec.task.networks.iter().filter(|spec| spec.aliases.iter().any(|a| is_template(a)));
     let attachments = with_template.filter(|spec| spec.target.parse() == Ok(network));
     let mut templates = attachments.flat_map(|spec| &spec.aliases).filter(|alias| is_template(alias)).peekable();
     if templates.peek().is_none() {
-        return Vec::new();
+        return Vec::from_iter(of_compose);
     }
     let context = TaskContext::of_slot(&service.spec.annotations.name, task.slot);
     // A template that cannot be expanded names no task.
-    templates.filter_map(|alias| expand_text(alias, &context).ok()).collect()
+    templates.filter_map(|alias| expand_text(alias, &context).ok()).chain(of_compose).collect()
 }
 
 /// Docker's name of a task's container: `web.1.TASK`, and `web.NODE.TASK` for a global service.

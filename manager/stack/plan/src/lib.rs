@@ -223,6 +223,16 @@ impl Plan {
                 self.steps.push(Step::MakeNetwork { name: name.clone(), spec: spec.clone() });
                 continue;
             };
+            // Earlier releases only noted it, so a difference that was applied before stays a note.
+            let last = observed.last.as_ref().and_then(|last| last.networks.get(name));
+            let is_new = last.is_some_and(|last| last.internal != spec.internal);
+            if wanted.checkout.is_some() && is_new && seen.spec.internal != spec.internal {
+                let message = format!(
+                    "`internal` of the network {name} cannot change: give it another `name`, and its services move to a new one"
+                );
+                self.refusals.push(Refusal { about: name.clone(), message });
+                continue;
+            }
             let has = |subnet: &_| seen.spec.ipam.iter().any(|config| config.subnet == Some(*subnet));
             for subnet in spec.ipam.iter().filter_map(|config| config.subnet).filter(|subnet| !has(subnet)) {
                 self.notes.push(format!(
