@@ -25,6 +25,10 @@ pub trait Disk {
         Ok(VariableFile { content: self.read(path, compose::dotenv::MAX_BYTES)?, ..VariableFile::default() })
     }
 
+    fn is_executable(&self, _path: &Path) -> bool {
+        false
+    }
+
     /// Whether the path is a regular file.
     fn is_file(&self, path: &Path) -> bool {
         match self.read(path, 0) {

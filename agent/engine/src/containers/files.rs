@@ -53,7 +53,7 @@ fn mount_memory(dir: &Path, files: &[ContainerFile]) -> io::Result<()> {
     // Whole pages, plus one for the directory entry.
     let page = rustix::param::page_size();
     let pages: usize = files.iter().map(|file| file.data.len() / page + 2).sum();
-    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
     let with = |more: &str| {
         let options = CString::new(format!("mode=0700,size={}{more}", (pages + 16) * page))?;
         Ok::<(), io::Error>(mount("tmpfs", dir, "tmpfs", flags, Some(options.as_c_str()))?)

@@ -69,7 +69,7 @@ pub fn mounts(input: &Input<'_>) -> Vec<Value> {
         mounts.push(bind(init, INIT, &["bind", "rprivate", "ro", "exec"]));
     }
     for (source, target) in input.files {
-        mounts.push(bind(source, target, &["bind", "rprivate", "ro", "nosuid", "nodev", "noexec"]));
+        mounts.push(bind(source, target, &["bind", "rprivate", "ro", "nosuid", "nodev"]));
     }
     mounts
 }

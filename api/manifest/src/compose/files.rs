@@ -27,6 +27,7 @@ struct Declared {
     file: DeclaredFile,
     source: Source,
     is_used: bool,
+    is_executable: bool,
 }
 
 /// The declared secrets and configs, by kind and key.
@@ -90,6 +91,11 @@ impl<'a> Files<'a> {
                 }
             } else {
                 source = text(item, "a reference", problems);
+            }
+            if item.get("mode").is_none()
+                && self.declared.get(&(kind, source.clone())).is_some_and(|one| one.is_executable)
+            {
+                file.mode = 0o555;
             }
             if file.name.is_empty() {
                 let root = if kind == FileKind::Config { "/" } else { "" };
@@ -205,7 +211,9 @@ fn read_declared(kind: FileKind, entry: &Entry, scope: &Scope<'_>, problems: &mu
         template_driver,
         content: None,
     };
-    Declared { file, source, is_used: false }
+    let is_executable =
+        !scope.options.is_swarm && matches!(&source, Source::File(path, _) if scope.disk.is_executable(path));
+    Declared { file, source, is_used: false, is_executable }
 }
 
 /// Loads the content. Problems are reported at the location of its source.

@@ -15,6 +15,7 @@ OPTIONAL = {"restarts", "own-files", "names", "container-names", "own-address", 
 ROWS = {"moved-containers", "ended-containers", "sent-files", "published-ports", "anonymous-volumes"}
 # The rows that no day can show.
 OTHER_ROWS = {"reboots", "unhealthy-replicas", "unchanged-services", "network-namespaces", "secrets-in-memory"}
+OTHER_ROWS |= {"file-modes"}
 REFUSED = "refused"
 
 

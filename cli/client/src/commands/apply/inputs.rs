@@ -76,6 +76,10 @@ impl Disk for RealDisk {
         Ok(VariableFile { content, ..VariableFile::default() })
     }
 
+    fn is_executable(&self, path: &Path) -> bool {
+        path.metadata().is_ok_and(|found| std::os::unix::fs::MetadataExt::mode(&found) & 0o100 != 0)
+    }
+
     fn is_file(&self, path: &Path) -> bool {
         path.is_file()
     }
