@@ -70,6 +70,11 @@ pub trait Swarm: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
+    /// Asks a manager for [`crate::stack_storage::other_owners`]. `None` if none answers.
+    async fn other_owners(&self, _volumes: Vec<String>) -> Option<std::collections::BTreeMap<String, String>> {
+        Some(std::collections::BTreeMap::new())
+    }
+
     /// Reports to the managers that an operator has removed these volumes of this node.
     async fn volumes_removed(&self, _names: Vec<String>) {}
 

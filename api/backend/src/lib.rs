@@ -17,6 +17,7 @@ pub mod layers;
 pub mod limits;
 pub mod protection;
 pub mod remote;
+pub mod stack_storage;
 pub mod stacks;
 pub mod state;
 pub mod usage;

@@ -486,6 +486,10 @@ impl Swarm for NodeSwarm {
         skep_volumes::node::needed_volumes(&self.managers, names).await
     }
 
+    async fn other_owners(&self, volumes: Vec<String>) -> Option<std::collections::BTreeMap<String, String>> {
+        skep_volumes::node::other_owners(&self.managers, volumes).await
+    }
+
     async fn volumes_removed(&self, names: Vec<String>) {
         skep_volumes::node::volumes_removed(&self.managers, names).await;
     }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::control::ControlError;
+use skep_backend::stack_storage::other_owners;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_wire::volumes::volumes_server::{Volumes, VolumesServer};
-use skep_wire::volumes::{LeaseResponse, Names, RemovedResponse};
+use skep_wire::volumes::{LeaseResponse, Names, OwnersResponse, RemovedResponse};
 use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};
@@ -91,6 +92,12 @@ impl Volumes for VolumeService {
         let state = self.0.read().await.map_err(|error| status(&error))?;
         let node = state.nodes().get(node).ok_or_else(|| Status::not_found("the cluster does not know this node"))?;
         Ok(Response::new(Names { names: choice::needed(&state, node, request.into_inner().names) }))
+    }
+
+    async fn owners(&self, request: Request<Names>) -> Result<Response<OwnersResponse>, Status> {
+        let owners =
+            other_owners(&super::state::View(self.0.parts.store.view()), &request.get_ref().names, caller(&request)?);
+        Ok(Response::new(OwnersResponse { nodes: owners.into_iter().collect() }))
     }
 
     async fn lease(&self, request: Request<Names>) -> Result<Response<LeaseResponse>, Status> {

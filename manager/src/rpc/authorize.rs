@@ -64,6 +64,7 @@ pub const RULES: &[(&str, Access)] = &[
     ("/skep.session.Streams/Attach", Access::Node),
     ("/skep.volumes.Volumes/Lease", Access::Node),
     ("/skep.volumes.Volumes/Needed", Access::Node),
+    ("/skep.volumes.Volumes/Owners", Access::Node),
     ("/skep.volumes.Volumes/Removed", Access::Node),
 ];
 

@@ -13,6 +13,7 @@ mod rounds;
 pub mod server;
 pub mod store;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_agent::managers::Managers;
@@ -26,6 +27,8 @@ use tonic::transport::Channel;
 
 /// How long the removal of a volume waits for the managers. Without them their record stays, which loses nothing.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the creation of a plain container waits for the managers.
+const OWNERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Opens connections to other nodes.
 pub trait Peers: Send + Sync + 'static {
@@ -52,6 +55,14 @@ pub async fn needed_volumes(managers: &Managers, names: Vec<String>) -> Result<V
                  upgraded yet ({error}): prune later, or remove volumes by name"
         ))),
     }
+}
+
+/// See [`skep_backend::Swarm::other_owners`].
+pub async fn other_owners(managers: &Managers, names: Vec<String>) -> Option<BTreeMap<String, String>> {
+    let names = &Names { names };
+    let asking = managers.request(|manager| async move { VolumesClient::new(manager).owners(names.clone()).await });
+    let answer = tokio::time::timeout(OWNERS_TIMEOUT, asking).await.ok()?.ok()?;
+    Some(answer.into_iter().flat_map(|answer| answer.into_inner().nodes).collect())
 }
 
 /// Lets the managers drop their records of these volumes.

@@ -121,8 +121,17 @@ pub(super) async fn unprotected(app: &App, spec: &ContainerSpec) -> Vec<String> 
 /// Refuses a container that would get an empty volume in place of a stack's. Returns warnings about other copies.
 pub(super) async fn check_owners(app: &App, spec: &ContainerSpec) -> Result<Vec<String>, ApiError> {
     let mut warnings = Vec::new();
-    for name in spec.mounts.iter().filter_map(|mount| mount.local_volume()) {
-        let Some(node) = app.backend.other_owner(name) else { continue };
+    let names = Vec::from_iter(spec.mounts.iter().filter_map(|mount| mount.local_volume()).map(str::to_owned));
+    let Some(owners) = app.backend.other_owners(names.clone()).await else {
+        for name in names {
+            if app.engine().volume(&name).await.is_err() {
+                warnings
+                    .push(format!("the volume {name} is new and empty; no manager says whether another node has it"));
+            }
+        }
+        return Ok(warnings);
+    };
+    for (name, node) in &owners {
         let advice =
             format!("the data of the volume {name} is on node {node}: run this there, or use `skep service run`");
         if app.engine().volume(name).await.is_err() {
@@ -154,6 +163,14 @@ async fn remove(
     Path(name): Path<String>,
     Query(query): Query<RemoveQuery>,
 ) -> Result<StatusCode, ApiError> {
+    if app.engine().volume(&name).await.is_err()
+        && let Some(node) = app.backend.other_owners(vec![name.clone()]).await.and_then(|mut all| all.remove(&name))
+    {
+        // With `force`, a 404 would count as success.
+        let text =
+            format!("the volume {name} is a stack's, on node {node}: `skep stack storage rm STACK {name}` deletes it");
+        return Err(ApiError::conflict(text));
+    }
     app.backend.remove_volume(&name, query.force.0).await?;
     Ok(StatusCode::NO_CONTENT)
 }
