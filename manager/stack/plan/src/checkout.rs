@@ -24,6 +24,8 @@ pub struct Checkout {
     pub external_volumes: BTreeSet<String>,
     /// Relative paths that are folders of a node, and are to become storage of the stack.
     pub imports: BTreeSet<String>,
+    /// Those of them for which the user names the folder.
+    pub import_sources: BTreeMap<String, ImportSource>,
     /// It is a commit of a followed repository: it has all that git tracks, and nothing else.
     pub is_commit: bool,
 }
@@ -35,6 +37,13 @@ pub struct ServiceMounts {
     pub relative: BTreeMap<String, String>,
     /// The services whose mounts it gets, and whether it gets them read-only.
     pub volumes_from: Vec<(String, bool)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportSource {
+    /// Its host name or id.
+    pub node: String,
+    pub path: String,
 }
 
 /// A relative path as the client sees it.

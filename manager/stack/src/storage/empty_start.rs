@@ -86,9 +86,9 @@ impl EmptyStart {
                 "{name} starts without what the present tasks have there, in volumes that end with them: save that with \
                  `skep cp` first"
             ),
-            Beside::Folder(place) => format!(
-                "{name} starts empty, but {place} has content: to keep that, apply while Compose's containers exist"
-            ),
+            Beside::Folder(place) => {
+                format!("{name} starts empty, but {place} has content: to keep that, add --import {name}=NODE:/FOLDER")
+            }
             Beside::OtherStack => format!(
                 "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
                  external volume"

@@ -24,6 +24,7 @@ mod gather;
 mod groups;
 mod home;
 mod implied;
+mod imports;
 mod paths;
 mod relative;
 #[cfg(test)]
@@ -82,6 +83,7 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: Ho
     project.name_anonymous_volumes();
     project.inherit_mounts();
     project.forget_missing_paths();
+    project.add_import_sources();
     project.adopt_storage();
     project.place_relative_paths(how.force || how.prune == Prune::Labelled);
     let mut ties = project.tie_volumes();

@@ -185,8 +185,9 @@ impl Project<'_> {
             let (root, source) = match find(trees, path) {
                 Some((root, Place::Folder(source))) => (root.to_owned(), source.clone()),
                 Some((_, Place::Volume { .. })) => continue,
+                None if checkout.import_sources.contains_key(path) => continue,
                 None => {
-                    self.refuse(user, format!("--import {path}: it is no folder of a node: apply without that flag"));
+                    self.refuse(user, format!("--import {path}: it is no folder of a node yet: name one, as in --import {path}=NODE:/FOLDER"));
                     continue;
                 }
             };

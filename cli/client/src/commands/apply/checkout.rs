@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::Context;
 use skep_manifest::Stack;
-use skep_plan::checkout::{Checkout, ClientPath, FileIdentity, PathKind};
+use skep_plan::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
 
 use crate::client::{Client, Endpoint};
 
@@ -31,13 +31,27 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
         };
         path.is_large = checkout.identity.is_some() && is_large(Path::new(&path.absolute));
     }
-    for given in imports {
+    imports.iter().try_for_each(|given| add_import(checkout, given).with_context(|| format!("--import {given}")))
+}
+
+/// Reads `PATH` or `PATH=NODE:/FOLDER`.
+fn add_import(checkout: &mut Checkout, given: &str) -> anyhow::Result<()> {
+    const FORM: &str = "write PATH, or PATH=NODE:/FOLDER as in ./db=w1:/opt/shop/db";
+    let mounted = |given: &str| {
         let given = given.trim_end_matches('/');
-        match checkout.paths.keys().find(|path| *path == given || path.strip_prefix("./") == Some(given)) {
-            Some(path) => checkout.imports.insert(path.clone()),
-            None => bail!("--import {given}: no service mounts that relative path"),
-        };
+        checkout.paths.keys().find(|path| *path == given || path.strip_prefix("./") == Some(given)).cloned()
+    };
+    let (path, source) = match (mounted(given), given.split_once('=')) {
+        (None, Some((path, source))) => (mounted(path), Some(source.split_once(":/").context(FORM)?)),
+        (path, _) => (path, None),
+    };
+    let path = path.with_context(|| format!("no service mounts that relative path: {FORM}"))?;
+    if let Some((node, folder)) = source {
+        checkout
+            .import_sources
+            .insert(path.clone(), ImportSource { node: node.to_owned(), path: format!("/{folder}") });
     }
+    checkout.imports.insert(path);
     Ok(())
 }
 

@@ -38,7 +38,7 @@ pub struct InputFlags {
     #[arg(long)]
     pub(super) service: Vec<String>,
     /// Turn this relative path from a folder of a node into storage of the stack, with its content; may be repeated
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH[=NODE:/FOLDER]")]
     pub(super) import: Vec<String>,
     /// Ask the registries what the tags of all images stand for now; a moved tag is a change
     #[arg(long)]
