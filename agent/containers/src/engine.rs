@@ -15,8 +15,8 @@ use skep_backend::BoxDuplex;
 use skep_backend::build::Builder;
 use skep_backend::control::Reference;
 use skep_backend::engine::{
-    AttachStreams, Attached, Created, Distribution, Engine, EngineError, EngineInfo, ImageDocument, LogBatches,
-    NewVolume, TerminalSize, WaitCondition, WaitHandle,
+    AttachStreams, Attached, Created, Distribution, Engine, EngineError, EngineInfo, FileAnswer, ImageDocument,
+    LogBatches, NewVolume, TerminalSize, WaitCondition, WaitHandle,
 };
 use skep_backend::events::EventFeed;
 use skep_backend::image_transfer::{Archive, RemoteArchive, SharedManifest};
@@ -35,6 +35,7 @@ use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgres
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::sent_files::{Listing, VolumeAnswer, VolumeQuestion};
+use skep_proto::model::stack::files::FileCall;
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
@@ -101,6 +102,10 @@ impl Engine for NodeEngine {
 
     async fn snapshots(&self, call: SnapshotCall) -> Result<Vec<Snapshot>, EngineError> {
         self.snapshots(call).await
+    }
+
+    async fn storage_files(&self, call: FileCall, archive: Archive) -> Result<FileAnswer, EngineError> {
+        self.storage_files(call, archive).await
     }
 
     async fn ask_volume(&self, question: VolumeQuestion) -> Result<VolumeAnswer, EngineError> {

@@ -26,6 +26,7 @@ mod root_binds;
 mod sent_files;
 mod snapshots;
 mod storage;
+mod storage_files;
 mod streams;
 mod survey;
 mod taken_over;

@@ -10,4 +10,5 @@ pub mod log_drivers;
 pub mod logs;
 pub mod runtime;
 pub mod sent_files;
+pub mod storage_files;
 pub mod volumes;

@@ -24,6 +24,7 @@ use skep_proto::model::image_transfer::{FetchImage, FoundRepository, PushProgres
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::recovery::{Snapshot, SnapshotCall};
 use skep_proto::model::sent_files::{Listing, VolumeAnswer, VolumeQuestion};
+use skep_proto::model::stack::files::{FileCall, FileEntry};
 use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
@@ -83,6 +84,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Compares the files of an apply with one of this node's volumes.
     async fn ask_volume(&self, _question: VolumeQuestion) -> Result<VolumeAnswer, EngineError> {
         Err(EngineError::Unsupported("sending files".into()))
+    }
+
+    /// Reads or changes files in a stack's storage on this node. Only a write reads the archive.
+    async fn storage_files(&self, _call: FileCall, _: Archive) -> Result<FileAnswer, EngineError> {
+        Err(EngineError::Unsupported("the files of a stack".into()))
     }
 
     /// Makes an image in `repository` of the files that a client uploads; returns its reference. The upload leaves out
@@ -359,6 +365,13 @@ pub trait Engine: Send + Sync + 'static {
 pub struct Created {
     pub id: ContainerId,
     pub warnings: Vec<String>,
+}
+
+pub enum FileAnswer {
+    Entries(Vec<FileEntry>),
+    /// As of [`Engine::read_files`]. A folder has the name `.`.
+    Archive(PathStat, Archive),
+    Done,
 }
 
 pub type LogBatches = BoxStream<'static, std::io::Result<LogBatch>>;

@@ -73,6 +73,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::history::routes())
         .merge(routes::sent_files::routes())
         .merge(routes::stack_storage::routes())
+        .merge(routes::stack_files::routes())
         .merge(routes::tasks::routes())
         .merge(routes::networks::routes())
         .merge(routes::volumes::routes())
@@ -109,6 +110,7 @@ pub fn local_router(engine: Arc<dyn Engine>, version: &str, clock: Clock) -> Rou
     let routes = routes
         .merge(routes::sent_files::node_routes())
         .merge(routes::stack_storage::node_routes())
+        .merge(routes::stack_files::node_routes())
         .merge(routes::container_list::node_routes())
         .merge(routes::events::node_routes())
         .merge(routes::history::node_routes());

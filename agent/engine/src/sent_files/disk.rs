@@ -180,6 +180,6 @@ pub fn set_metadata(node: &Node, entry: &Entry) -> io::Result<()> {
     Ok(fs::utimensat(fs::CWD, node.path(), &times, AtFlags::empty())?)
 }
 
-fn split(path: &[u8]) -> (&[u8], &[u8]) {
+pub fn split(path: &[u8]) -> (&[u8], &[u8]) {
     path.iter().rposition(|byte| *byte == b'/').map_or((&b""[..], path), |at| (&path[..at], &path[at + 1..]))
 }

@@ -8,7 +8,7 @@
 
 mod copy;
 mod deliver;
-mod disk;
+pub(crate) mod disk;
 mod import;
 mod record;
 #[cfg(test)]
@@ -126,6 +126,25 @@ pub fn set_data(volume: &Path, location: &str, is_data: bool) -> io::Result<()> 
     let mut record = Record::lock(&Disk::open(volume)?)?;
     let was_data = std::mem::replace(&mut record.state.at_mut(location).is_data, is_data);
     if was_data == is_data { Ok(()) } else { record.save_state() }
+}
+
+/// Forgets what was sent to a path and below it. The next start writes that again, unless the path is data from now on.
+pub fn forget(volume: &Path, path: &str, is_data: bool) -> io::Result<()> {
+    let disk = Disk::open(volume)?;
+    let (mut record, scope) = (Record::lock(&disk)?, Scope::new(path, [])?);
+    let (_, others) = scope.split(record.sent(&disk)?);
+    record.begin(&others)?;
+    record.commit()?;
+    for (location, known) in &mut record.state.locations {
+        let is_inside = scope.has(location.as_bytes());
+        if is_inside {
+            (known.is_data, known.is_withheld) = (is_data, false);
+        }
+        if !is_data && (is_inside || is_within(path.as_bytes(), location.as_bytes())) {
+            known.services.clear();
+        }
+    }
+    record.save_state()
 }
 
 /// Creates an empty file, or else a folder as Docker does, unless something is there or in the way. Returns whether

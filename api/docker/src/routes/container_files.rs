@@ -69,9 +69,13 @@ async fn read(
     Query(query): Query<ArchiveQuery>,
 ) -> Result<Response, ApiError> {
     let (stat, archive) = local.engine.read_files(&id, query.path()?).await?;
-    let mut response = with_stat(&stat, Body::from_stream(archive));
+    Ok(tar(&stat, Body::from_stream(archive)))
+}
+
+pub(super) fn tar(stat: &PathStat, archive: Body) -> Response {
+    let mut response = with_stat(stat, archive);
     response.headers_mut().insert(CONTENT_TYPE, TAR);
-    Ok(response)
+    response
 }
 
 fn with_stat(stat: &PathStat, body: Body) -> Response {

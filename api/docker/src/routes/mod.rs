@@ -30,6 +30,7 @@ pub(crate) mod secrets;
 pub(crate) mod sent_files;
 pub(crate) mod services;
 pub(crate) mod snapshots;
+pub(crate) mod stack_files;
 pub(crate) mod stack_storage;
 pub(crate) mod stacks;
 pub(crate) mod swarm;

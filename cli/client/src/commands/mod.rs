@@ -41,6 +41,7 @@ mod registry;
 mod servers;
 mod service;
 mod stack;
+mod stack_files;
 mod stack_storage;
 mod swarm;
 mod swarm_settings;

@@ -20,7 +20,7 @@ impl StackName {
     }
 }
 
-fn of_directory() -> anyhow::Result<String> {
+pub fn of_directory() -> anyhow::Result<String> {
     const ADVICE: &str = "name a stack, or run this where its Compose file is";
     let files = InputFlags::default().gather().ok().context(ADVICE)?;
     let opened = files.open();

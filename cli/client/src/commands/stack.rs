@@ -90,6 +90,9 @@ enum Action {
     /// List and delete a stack's storage, which outlives the stack
     #[command(subcommand)]
     Storage(super::stack_storage::StorageAction),
+    /// List, fetch and change the files in a stack's storage, by their paths in the Compose file
+    #[command(subcommand)]
+    Files(super::stack_files::FilesAction),
     /// Show what `skep apply` would change
     Diff(Box<super::apply::DiffFlags>),
     /// Write a stack as a file; applying it changes nothing
@@ -206,6 +209,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Failures { stack, flags } => failures::run(Subject::Stack(stack.get()?), flags, client).await?,
         Action::Metrics { stack, flags } => load::run(Subject::Stack(stack.get()?), flags, client).await?,
         Action::Storage(action) => super::stack_storage::run(action, client).await?,
+        Action::Files(action) => super::stack_files::run(action, client).await?,
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack.get()?, json).await?,

@@ -324,7 +324,7 @@ fn slug(path: &str) -> String {
 }
 
 /// The rest of `path` after `root`: empty, or `/a/b`.
-fn below<'p>(root: &str, path: &'p str) -> Option<&'p str> {
+pub(crate) fn below<'p>(root: &str, path: &'p str) -> Option<&'p str> {
     let rest = path.strip_prefix(root)?;
     (rest.is_empty() || (rest.starts_with('/') && rest.split('/').all(|part| part != ".."))).then_some(rest)
 }

@@ -1,5 +1,6 @@
 //! An application: what outlives its services and its releases.
 
+pub mod files;
 pub mod release;
 pub mod rights;
 pub mod storage;

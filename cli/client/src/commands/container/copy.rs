@@ -89,17 +89,29 @@ async fn from_container(
         name = Some(found.name);
         path = found.link_target;
     }
-    // Before the daemon reads anything.
-    let destination = match to {
-        Side::Local(to) => Some(local_destination(&to)?),
+    let to = match &to {
+        Side::Local(to) => Some(to.as_str()),
         Side::Stream | Side::Container { .. } => None,
     };
-    let response = client.open(Method::GET, &archive_path(container, &path), &[], whole("")).await?;
+    download(client, &archive_path(container, &path), name, to).await
+}
+
+/// Unpacks the archive of a route, or without `to` prints it. `name` replaces that of a file.
+pub async fn download(
+    client: &Client,
+    route: &str,
+    name: Option<String>,
+    to: Option<&str>,
+) -> anyhow::Result<Option<u64>> {
+    // Before the daemon reads anything.
+    let destination = to.map(local_destination).transpose()?;
+    let response = client.open(Method::GET, route, &[], whole("")).await?;
     let Some((to, is_dir)) = destination else {
         output::own()?.copy_body(response).await?;
         return Ok(None);
     };
     let found = stat_of(&response)?;
+    let name = if found.name == "." { None } else { name };
     let source = Source { name: name.as_deref().unwrap_or(&found.name), is_dir: found.mode & DIRECTORY != 0 };
     let Plan { dir, name } = plan(source, Destination { path: &to, is_dir })?;
     // Entries begin with the name of the file, unless that is no name.
@@ -157,8 +169,7 @@ async fn to_container(
             let source = Source { name: &name, is_dir: node.is_dir() };
             let Plan { dir, name } = plan(source, Destination { path: &target, is_dir })?;
             let bytes = (!node.is_dir()).then(|| u64::try_from(node.stat().st_size).unwrap_or_default());
-            let packed = archive::produce(move |out| archive::pack_tree(&node, Some(name.as_bytes()), out, &|| Ok(())));
-            (dir, stream(packed), bytes)
+            (dir, pack(node, name), bytes)
         }
         Side::Stream | Side::Container { .. } => {
             ensure!(is_dir == Some(true), "destination \"{container}:{path}\" must be a directory");
@@ -173,12 +184,16 @@ async fn to_container(
     Ok(bytes)
 }
 
+pub fn pack(node: Node, name: String) -> Body {
+    stream(archive::produce(move |out| archive::pack_tree(&node, Some(name.as_bytes()), out, &|| Ok(()))))
+}
+
 fn stream(chunks: archive::Download) -> Body {
     StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync()
 }
 
 /// The source on this machine, and the name that it has in the archive.
-fn local_source(from: &str, follow: bool) -> anyhow::Result<(Node, String)> {
+pub fn local_source(from: &str, follow: bool) -> anyhow::Result<(Node, String)> {
     let (root, absolute) = (root()?, absolute(from)?);
     let resolve = if follow { archive::resolve } else { archive::resolve_parent };
     let place = resolve(&root, absolute.as_bytes()).with_context(|| from.to_owned())?;

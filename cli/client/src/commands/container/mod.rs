@@ -3,7 +3,7 @@
 
 pub mod attach;
 mod changes;
-mod copy;
+pub mod copy;
 mod copy_plan;
 pub mod exec;
 mod flags;

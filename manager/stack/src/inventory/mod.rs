@@ -1,5 +1,7 @@
 //! The record of a stack's storage: what it has now, what an apply adds, and deleting from it.
 
+mod files;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::survey::StorageOrder;
 use skep_proto::model::{NodeId, NodeState, ServiceSpec};
 
+pub use self::files::{FileName, locate};
 use crate::StackError;
 use crate::observe::is_of;
 

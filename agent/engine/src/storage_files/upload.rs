@@ -1,0 +1,123 @@
+//! Unpacks an upload beside its target, and then moves it into place. One that breaks off changes nothing.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+
+use rustix::fs::{self, FallocateFlags, FileType, FlockOperation, Mode};
+use rustix::io::Errno;
+use skep_archive::{ArchiveError, Extract, Limits, Node, Walk, extract};
+
+use super::{Target, clear, names, open, open_for_reading, remove, set_owner};
+use crate::sent_files::disk::{find, split};
+
+/// Always the same name, so that the next upload removes what a crash has left.
+const STAGE: &[u8] = b".skep-upload";
+
+/// Dropping it blocks.
+pub struct Upload {
+    folder: Node,
+    stage: Node,
+    _lock: File,
+}
+
+impl Upload {
+    pub fn receive(target: &Target, archive: impl Read) -> Result<Self, ArchiveError> {
+        let upload = Self::lock(target.folder()?)?;
+        clear(&upload.stage)?;
+        let (root, limits) =
+            (upload.stage.as_fd().try_clone_to_owned()?, Limits { bytes: u64::MAX, entries: u64::MAX });
+        extract(archive, root, &Extract::default(), &limits, &|| Ok(()))?;
+        Ok(upload)
+    }
+
+    fn lock(folder: Node) -> io::Result<Self> {
+        match fs::mkdirat(&folder, STAGE, Mode::from_raw_mode(0o700)) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let stage = Node::open(&folder, STAGE)?;
+        let lock = open_for_reading(&stage)?;
+        // NFS cannot lock a folder.
+        if fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+            return Err(io::Error::other("another upload to its folder is in progress"));
+        }
+        Ok(Self { folder, stage, _lock: lock })
+    }
+
+    /// The content of a folder is added to the target. A file replaces the target, or goes into it if that is a folder.
+    pub fn commit(self, target: &Target, keeps_owners: bool) -> Result<(), ArchiveError> {
+        let [name] = &names(&self.stage)?[..] else {
+            return Err(io::Error::other("the archive must have one file or folder at its top").into());
+        };
+        let top = below(&self.stage, name)?;
+        let (parent, new_name) = match open(&target.0) {
+            Ok(folder) if folder.is_dir() && !top.is_dir() => (folder, &name[..]),
+            _ => (target.parent()?, target.name()),
+        };
+        if place((&self.stage, name), (&parent, new_name), keeps_owners)? {
+            let (into, mut walk) = (below(&parent, new_name)?, Walk::new(&top)?);
+            while let Some(node) = walk.next_node()? {
+                let (folder, name) = split(walk.path());
+                if name != STAGE && place((&below(&top, folder)?, name), (&below(&into, folder)?, name), keeps_owners)?
+                {
+                    walk.enter(node)?;
+                }
+            }
+        }
+        Ok(target.flush()?)
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Err(error) = remove(&self.folder, STAGE) {
+            tracing::warn!(%error, "cannot remove the staged files of an upload");
+        }
+    }
+}
+
+fn below(folder: &Node, path: &[u8]) -> io::Result<Node> {
+    Ok(Node::open(folder, path)?)
+}
+
+/// Takes two folders, each with a name in it. Returns whether both are folders, whose content is still to be merged.
+fn place(
+    (stage, staged): (&Node, &[u8]),
+    (folder, name): (&Node, &[u8]),
+    keeps_owners: bool,
+) -> Result<bool, ArchiveError> {
+    let (new, owner) = (below(stage, staged)?, |node: &Node| (Some(node.stat().st_uid), Some(node.stat().st_gid)));
+    match find(folder, name)? {
+        Some(old) if old.is_dir() != new.is_dir() => {
+            let name = String::from_utf8_lossy(name);
+            Err(io::Error::other(format!("{name} is a folder on one side only")).into())
+        }
+        Some(old) if old.is_dir() || [old.kind(), new.kind()] == [FileType::RegularFile; 2] => {
+            if !old.is_dir() {
+                overwrite(&old, &new)?;
+            }
+            if keeps_owners {
+                set_owner(&old, owner(&new), false)?;
+            }
+            Ok(old.is_dir())
+        }
+        Some(_) | None => {
+            if !keeps_owners {
+                set_owner(&new, owner(folder), true)?;
+            }
+            fs::renameat(stage, staged, folder, name).map_err(io::Error::from)?;
+            Ok(false)
+        }
+    }
+}
+
+/// Keeps owner, mode and inode, which a container may have mounted. The space is reserved before the first write.
+fn overwrite(old: &Node, new: &Node) -> io::Result<()> {
+    let (mut file, size) = (File::options().write(true).open(old.path())?, new.stat().st_size.unsigned_abs());
+    if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) = fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, size) {
+        return Err(error.into());
+    }
+    io::copy(&mut new.read()?, &mut file)?;
+    file.set_len(size)
+}
