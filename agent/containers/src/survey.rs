@@ -26,7 +26,7 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
 
 impl NodeEngine {
     pub(super) async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
-        let SurveyQuery { listening, paths, volumes, project, written } = query;
+        let SurveyQuery { listening, paths, volumes, devices, project, written } = query;
         let container = |plain: &Container| {
             let found = FoundContainer {
                 id: plain.config.id.to_string(),
@@ -65,6 +65,7 @@ impl NodeEngine {
             paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?,
             volumes,
             containers,
+            devices: self.runner.containers.described_devices(devices).await,
         })
     }
 }

@@ -83,10 +83,27 @@ pub struct Isolation {
 /// A device of the node that a container gets.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeviceMapping {
-    /// Path on the node: a device, or a directory of devices.
+    /// Path on the node: a device, or a directory of devices. A task may name a CDI device instead.
     pub host: String,
     /// Path in the container.
     pub container: String,
     /// Letters of `rwm`: read, write, mknod.
     pub access: String,
+}
+
+impl DeviceMapping {
+    /// `name` is like `vendor.com/gpu=0`.
+    pub fn of_cdi(name: String) -> Self {
+        Self { host: name.clone(), container: name, access: "rwm".to_owned() }
+    }
+
+    pub fn is_cdi(&self) -> bool {
+        is_cdi_name(&self.host)
+    }
+}
+
+/// `vendor.com/class=name`.
+pub fn is_cdi_name(name: &str) -> bool {
+    !name.starts_with('/')
+        && name.split_once('=').is_some_and(|(kind, device)| kind.contains('/') && !device.is_empty())
 }

@@ -17,6 +17,9 @@ pub struct SurveyQuery {
     pub listening: BTreeSet<String>,
     pub paths: BTreeSet<String>,
     pub volumes: BTreeSet<String>,
+    /// Names of CDI devices.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub devices: BTreeSet<String>,
     /// Asks for the plain containers of this Compose project, and for those that write to any of `written`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub project: String,
@@ -34,6 +37,8 @@ pub struct Survey {
     pub paths: BTreeMap<String, FoundPath>,
     pub volumes: BTreeMap<String, FoundVolume>,
     pub containers: Vec<FoundContainer>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub devices: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

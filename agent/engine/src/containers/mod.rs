@@ -41,6 +41,7 @@ mod streams;
 mod top;
 mod update;
 
+use std::collections::BTreeSet;
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::PathBuf;
@@ -295,6 +296,16 @@ struct Index {
 }
 
 impl Containers {
+    /// Those of these CDI devices that the node has.
+    pub async fn described_devices(&self, mut names: BTreeSet<String>) -> BTreeSet<String> {
+        if !names.is_empty() {
+            let parse = self.inner.config.parse_cdi;
+            let described = skep_io::task::spawn_blocking(move || cdi::described(parse)).await.unwrap_or_default();
+            names.retain(|name| described.contains(name));
+        }
+        names
+    }
+
     /// Opens the containers in `config.root`: connects to running ones, and handles earlier exits.
     ///
     /// # Errors

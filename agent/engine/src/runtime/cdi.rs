@@ -158,9 +158,17 @@ fn inject_from(dirs: &[PathBuf], parse: Parser, names: &[String]) -> Result<Inje
     Ok(injected)
 }
 
+/// The names of this node's devices. Blocking.
+pub fn described(parse: Parser) -> Vec<String> {
+    names(&read_all(&DIRS.map(PathBuf::from), parse)).collect()
+}
+
+fn names(specs: &[Spec]) -> impl Iterator<Item = String> {
+    specs.iter().flat_map(|spec| spec.devices.iter().map(move |device| format!("{}={}", spec.kind, device.name)))
+}
+
 fn missing(name: &str, specs: &[Spec]) -> String {
-    let known = specs.iter().flat_map(|spec| spec.devices.iter().map(move |d| format!("{}={}", spec.kind, d.name)));
-    let known: Vec<String> = known.take(20).collect();
+    let known: Vec<String> = names(specs).take(20).collect();
     let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
     format!(
         "CDI device injection failed: unresolvable CDI devices {name}: the files in /etc/cdi and /var/run/cdi describe {known}"

@@ -323,7 +323,9 @@ fn isolation(unit: &TaskUnit, spec: &ContainerSpec, index: usize) -> Isolation {
         spec.privileges.clone().unwrap_or_default();
     let security_options = apparmor_unconfined.then(|| "apparmor=unconfined".to_owned()).into_iter().collect();
     let options = spec.host_options.as_deref().cloned().unwrap_or_default();
+    let (by_name, devices): (Vec<_>, _) = devices.into_iter().partition(|device| device.is_cdi());
     let own = Isolation {
+        cdi_devices: by_name.into_iter().map(|device| device.host).collect(),
         no_new_privileges,
         seccomp_unconfined,
         devices,

@@ -1,5 +1,7 @@
 //! Devices by driver or by name (`--gpus`, `--device vendor.com/gpu=0`), as names in the node's CDI files.
 
+use skep_proto::model::isolation::is_cdi_name;
+
 use crate::RequestError;
 use crate::types::host_config::DriverRequest;
 
@@ -14,7 +16,7 @@ pub fn read(requests: &[DriverRequest]) -> Result<Vec<String>, RequestError> {
     for request in requests {
         let ids = request.device_ids.clone().unwrap_or_default();
         if request.driver == "cdi" {
-            if let Some(wrong) = ids.iter().find(|id| !is_qualified(id)) {
+            if let Some(wrong) = ids.iter().find(|id| !is_cdi_name(id)) {
                 return Err(RequestError::bad_request(format!("invalid CDI device name: {wrong}")));
             }
             names.extend(ids);
@@ -44,11 +46,6 @@ pub fn read(requests: &[DriverRequest]) -> Result<Vec<String>, RequestError> {
 fn is_gpu(request: &DriverRequest) -> bool {
     let has_gpu = |all: &Vec<String>| all.iter().any(|one| one == "gpu" || one == "nvidia");
     ["", "nvidia"].contains(&request.driver.as_str()) && request.capabilities.iter().flatten().any(has_gpu)
-}
-
-/// `vendor.com/class=name`.
-fn is_qualified(name: &str) -> bool {
-    name.split_once('=').is_some_and(|(kind, device)| kind.contains('/') && !device.is_empty())
 }
 
 #[cfg(test)]

@@ -199,3 +199,24 @@ fn a_network_becomes_internal_only_under_another_name() {
     assert!(plan(&with("internal: true"), &observed, PRUNE).refusals[0].message.contains("another `name`"));
     assert_eq!(plan(&with("internal: true, name: closed"), &observed, PRUNE).refusals, []);
 }
+
+#[test]
+fn gpus_become_cdi_devices() {
+    let file = |keys: &str| format!("services: {{a: {{image: x, {keys}}}}}");
+    let reserved = |keys: &str| format!("deploy: {{resources: {{reservations: {{devices: [{{{keys}}}]}}}}}}");
+    for (keys, expected) in [
+        ("gpus: all", "nvidia.com/gpu=all"),
+        ("gpus: [{count: 2}]", "nvidia.com/gpu=0 nvidia.com/gpu=1"),
+        ("runtime: nvidia, environment: [NVIDIA_VISIBLE_DEVICES=1]", "nvidia.com/gpu=1"),
+        ("devices: ['nvidia.com/gpu=0:1', /dev/dri]", "nvidia.com/gpu=0:1 /dev/dri"),
+        (&reserved("capabilities: [gpu]"), "nvidia.com/gpu=all"),
+        (&reserved("driver: nvidia, device_ids: ['3'], capabilities: [compute]"), "nvidia.com/gpu=3"),
+        (&reserved("driver: cdi, device_ids: [amd.com/gpu=0], capabilities: [gpu]"), "amd.com/gpu=0"),
+    ] {
+        let privileges = wanted(&file(keys)).services["demo_a"].task.containers[0].privileges.clone().unwrap();
+        assert_eq!(Vec::from_iter(privileges.devices.into_iter().map(|device| device.host)).join(" "), expected);
+    }
+    for keys in ["gpus: some", &reserved("capabilities: [tpu]"), &reserved("count: 1, device_ids: ['0']")] {
+        assert!(read(&file(keys), &fake::options()).is_err(), "{keys}");
+    }
+}

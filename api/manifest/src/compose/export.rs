@@ -265,7 +265,11 @@ impl Writer<'_> {
             let text = |device: &Value, key: &str| device[key].as_str().unwrap_or_default().to_owned();
             let line = |device: &Value| {
                 let parts = ["PathOnHost", "PathInContainer", "CgroupPermissions"].map(|key| text(device, key));
-                json!(parts.join(":"))
+                if skep_proto::model::isolation::is_cdi_name(&parts[0]) {
+                    json!(parts[0])
+                } else {
+                    json!(parts.join(":"))
+                }
             };
             out["devices"] = devices.iter().map(line).collect();
         }

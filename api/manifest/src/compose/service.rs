@@ -20,6 +20,7 @@ use crate::yaml::{Entry, Node, Value};
 mod dependencies;
 mod deploy;
 mod environment;
+mod gpus;
 mod healthcheck;
 mod hooks;
 mod host_options;
@@ -192,6 +193,9 @@ impl<'a> Reader<'a> {
             key if !is_swarm && host_options::KEYS.contains(&key) => host_options::read(field, container, problems),
             // `finish` reads them together with the limits.
             "memswap_limit" | "cpu_quota" | "cpu_period" if !is_swarm => {}
+            // `finish` reads them together with the variables.
+            "gpus" if !is_swarm => {}
+            "runtime" if !is_swarm && value.as_text() == Some("nvidia") => {}
             "post_start" | "pre_stop" if !is_swarm => hooks::read(field, container, problems),
             "cap_add" => container.cap_add = security::capabilities(value, problems),
             "cap_drop" => container.cap_drop = security::capabilities(value, problems),
@@ -322,6 +326,7 @@ impl<'a> Reader<'a> {
         }
         let field = |name: &str| entry.value.get(name).map(|node| &**node);
         self.container.env = environment::lines(field("env_file"), field("environment"), names, problems);
+        gpus::read(&entry.value, &mut self.container, names.scope.options.is_swarm, problems);
         if let Some(files) = field("label_file") {
             let mut labels = environment::labels_of_files(files, names, problems);
             labels.extend(std::mem::take(&mut self.container.labels));

@@ -8,6 +8,7 @@ use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
 
+use super::devices::devices;
 use super::{Project, Shared, Tie};
 
 #[derive(Default)]
@@ -54,7 +55,10 @@ impl Project<'_> {
                 let names = self.service_names(&group.members);
                 self.refuse(
                     first,
-                    format!("no node has all host paths that {names} must have together: bring them to one"),
+                    format!(
+                        "no node has all {} that {names} must have together: bring them to one",
+                        self.needs(&group)
+                    ),
                 );
                 continue;
             }
@@ -198,12 +202,18 @@ impl Project<'_> {
         }
     }
 
+    /// What limits its nodes.
+    fn needs(&self, group: &Group) -> &'static str {
+        let has_devices = group.members.iter().any(|member| !devices(&self.members[*member].spec).is_empty());
+        if has_devices { "devices and host paths" } else { "host paths" }
+    }
+
     fn describe(&self, group: &Group, node: Option<NodeId>) -> Option<String> {
         let (names, is_one) = (self.service_names(&group.members), group.members.len() == 1);
         let runs = if is_one { "runs" } else { "run together" };
         if group.ties.is_empty() {
             let nodes = self.node_names(group.allowed.as_ref()?);
-            return Some(format!("{names} {runs} only where the host paths are: on {nodes}"));
+            return Some(format!("{names} {runs} only where the {} are: on {nodes}", self.needs(group)));
         }
         let place = node.map_or_else(|| "one node".to_owned(), |node| self.node_names([&node]));
         let others: Vec<&NodeId> =

@@ -9,6 +9,7 @@
 //! | `relative` | whether a relative path is a folder of a node, storage of the stack, or files to copy |
 //! | `volumes` | which volumes exist once |
 //! | `paths` | which nodes have the host paths |
+//! | `devices` | which nodes have the GPUs |
 //! | `groups` | which services run together, and where |
 //! | `containers` | which containers of `docker compose up` are taken over |
 //! | `empty_start` | which storage would start empty beside data |
@@ -19,6 +20,7 @@
 mod ambiguous;
 pub mod backups;
 mod containers;
+mod devices;
 mod empty_start;
 mod gather;
 mod groups;
@@ -88,6 +90,7 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: Ho
     project.place_relative_paths(how.force || how.prune == Prune::Labelled);
     let mut ties = project.tie_volumes();
     ties.extend(project.tie_paths());
+    project.follow_devices();
     ties.extend(project.tie_host_network());
     project.place_groups(ties);
     for member in &mut project.members {

@@ -122,10 +122,8 @@ fn resources(node: &Node, problems: &mut Problems) -> Resources {
                         "cpus" => reservations.nano_cpus = cpus(part, problems),
                         "memory" => reservations.memory = bytes(&part.value, "memory", problems),
                         "generic_resources" => reservations.generic = generic(&part.value, problems),
-                        "devices" => problems.add(
-                            part.location,
-                            "devices: name what nodes have as generic resources (`skep daemon --generic-resource`), and reserve it under generic_resources",
-                        ),
+                        // `gpus` reads them.
+                        "devices" => {}
                         _ => unknown_key(
                             part,
                             "reservations",

@@ -2,7 +2,7 @@
 
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::container::Ulimit;
-use skep_proto::model::isolation::DeviceMapping;
+use skep_proto::model::isolation::{DeviceMapping, is_cdi_name};
 
 use crate::Problems;
 use crate::decode::{entries, items, parsed, text, texts, unknown_key};
@@ -23,6 +23,10 @@ pub fn capabilities(node: &Node, problems: &mut Problems) -> Vec<String> {
 pub fn devices(node: &Node, problems: &mut Problems) -> Vec<DeviceMapping> {
     let mut devices = Vec::new();
     for item in items(node, "devices", problems) {
+        if let Some(name) = item.as_text().filter(|name| is_cdi_name(name)) {
+            devices.push(DeviceMapping::of_cdi(name.to_owned()));
+            continue;
+        }
         let (mut host, mut container, mut access) = (String::new(), String::new(), String::new());
         if let Value::Mapping(_) = item.value {
             for field in entries(item, "a device", problems) {
@@ -44,7 +48,7 @@ pub fn devices(node: &Node, problems: &mut Problems) -> Vec<DeviceMapping> {
         if !container.is_empty() && container.chars().all(|c| "rwm".contains(c)) {
             access = std::mem::take(&mut container);
         }
-        if !host.starts_with('/') {
+        if !host.starts_with('/') && !is_cdi_name(&host) {
             problems.add(item.location, format!("a device is a path of the nodes, not {host:?}"));
         }
         let or = |given: String, default: &str| if given.is_empty() { default.to_owned() } else { given };
