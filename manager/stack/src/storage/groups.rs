@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::{GroupFit, ServiceGroup};
 use skep_plan::listed;
+use skep_proto::model::container::Mount;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
@@ -76,7 +77,7 @@ impl Project<'_> {
                 continue;
             }
             let nodes = place.map_or_else(|| group.allowed.iter().flatten().copied().collect(), |node| vec![node]);
-            let services = group.members.iter().map(|member| self.members[*member].spec.clone()).collect();
+            let services = self.specs_to_fit(&group, &nodes);
             let home = group.members.iter().find_map(|member| self.members[*member].record()?.home);
             // A renamed service may have created the volume so recently that no node has reported it.
             let home = home.or_else(|| {
@@ -111,6 +112,29 @@ impl Project<'_> {
                 ),
             }
         }
+    }
+
+    /// Without privileges if none of the nodes allows them. The group then gets a node, whose allowance the plan asks for.
+    fn specs_to_fit(&self, group: &Group, among: &[NodeId]) -> Vec<ServiceSpec> {
+        let mut specs = Vec::from_iter(group.members.iter().map(|member| self.members[*member].spec.clone()));
+        let needs = Vec::from_iter(specs.iter().flat_map(|spec| spec.task.allowances()));
+        let mut nodes = self.nodes.iter().filter(|node| among.is_empty() || among.contains(&node.id));
+        if group.is_fixed() && !nodes.any(|node| needs.iter().all(|what| node.grants(*what))) {
+            for spec in &mut specs {
+                // Only a manager's socket shows the cluster.
+                if among.is_empty()
+                    && spec.task.placement.constraints.is_empty()
+                    && spec.mounts().any(Mount::is_docker_socket)
+                {
+                    spec.task.placement.constraints.push("node.role==manager".to_owned());
+                }
+                for container in &mut spec.task.containers {
+                    (container.privileges, container.host_options) = (None, None);
+                    container.mounts.retain(|mount| !mount.is_docker_socket());
+                }
+            }
+        }
+        specs
     }
 
     fn groups(&self, ties: Vec<Tie>) -> Vec<Group> {
@@ -198,7 +222,22 @@ impl Project<'_> {
             is_news |= member.record().cloned().unwrap_or_default() != member.storage;
         }
         if is_news {
+            self.warn_of_sockets(group, node);
             self.result.notes.extend(self.describe(group, node));
+        }
+    }
+
+    fn warn_of_sockets(&mut self, group: &Group, node: Option<NodeId>) {
+        let Some(worker) = node.and_then(|node| self.state.node(node)).filter(|node| node.manager.is_none()) else {
+            return;
+        };
+        let members = group.members.iter().map(|member| &self.members[*member]);
+        for member in members.filter(|member| member.spec.mounts().any(Mount::is_docker_socket)) {
+            let (name, host) = (member.name(), &worker.description.hostname);
+            self.result.warnings.push(format!(
+                "{name} runs on the worker {host}, whose socket shows only its own containers: a proxy needs the \
+                 constraint node.role==manager"
+            ));
         }
     }
 
