@@ -47,7 +47,7 @@ impl Stack {
     /// # Errors
     /// When no Compose file has such a service.
     pub fn select(&mut self, keys: &[String]) -> Result<(), String> {
-        let (Some(checkout), []) = (&mut self.checkout, &self.objects[..]) else {
+        let (Some(checkout), []) = (&self.checkout, &self.objects[..]) else {
             return Err("only the services of a stack of Compose files can be applied alone".into());
         };
         let mut others = BTreeMap::from_iter(self.parts.services.iter().map(|one| (&*one.spec.annotations.name, one)));
@@ -64,12 +64,19 @@ impl Stack {
                 checkout.services.get(name).into_iter().flat_map(|own| &own.volumes_from).map(|(from, _)| &**from),
             );
         }
-        let directives = &mut self.parts.directives;
-        directives.inactive.extend(others.into_keys().map(str::to_owned));
-        directives.pulls.retain(|name, _| !directives.inactive.contains(name));
-        checkout.services.retain(|name, _| !directives.inactive.contains(name));
-        self.parts.services.retain(|service| !directives.inactive.contains(&service.spec.annotations.name));
+        self.leave_alone(others.into_keys().map(str::to_owned).collect());
         Ok(())
+    }
+
+    /// The apply neither changes nor removes these services.
+    pub fn leave_alone(&mut self, names: Vec<String>) {
+        let directives = &mut self.parts.directives;
+        directives.inactive.extend(names);
+        directives.pulls.retain(|name, _| !directives.inactive.contains(name));
+        if let Some(checkout) = &mut self.checkout {
+            checkout.services.retain(|name, _| !directives.inactive.contains(name));
+        }
+        self.parts.services.retain(|service| !directives.inactive.contains(&service.spec.annotations.name));
     }
 
     /// The cluster's refusals as text, each with its location in the files.

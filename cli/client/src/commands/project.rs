@@ -2,11 +2,11 @@
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use skep_docker_json::types::service::Service;
+use serde_json::Value;
 use skep_manifest::compose::service_name;
 
 use super::apply::InputFlags;
-use crate::client::{Client, encode};
+use crate::client::{Client, encode, is_not_found};
 
 #[derive(Debug, Args)]
 pub struct StackName {
@@ -17,6 +17,17 @@ pub struct StackName {
 impl StackName {
     pub fn get(self) -> anyhow::Result<String> {
         self.stack.map_or_else(of_directory, Ok)
+    }
+
+    /// A single number is a revision of the directory's stack, unless a stack has it as its name.
+    pub async fn with_revision(self, revision: Option<u64>, client: &Client) -> anyhow::Result<(String, Option<u64>)> {
+        if let (Some(given), None) = (&self.stack, revision)
+            && let Ok(number) = given.parse()
+            && super::apply::cluster::last_revision(client, given).await?.is_none()
+        {
+            return Ok((of_directory()?, Some(number)));
+        }
+        Ok((self.get()?, revision))
     }
 }
 
@@ -34,10 +45,8 @@ pub async fn qualify_services(client: &Client, names: Vec<&mut String>) {
         return;
     }
     let Ok(stack) = of_directory() else { return };
-    // The route also takes prefixes of ids, such as `db`. The command itself reports errors.
-    let exists = async |name: &str| {
-        client.get::<Service>(&format!("/services/{}", encode(name))).await.is_ok_and(|found| found.spec.name == name)
-    };
+    // The command itself reports errors.
+    let exists = async |name: &str| matches!(service(client, name).await, Ok(Some(_)));
     for given in names {
         // `scale` has SERVICE=REPLICAS.
         let end = given.find('=').unwrap_or(given.len());
@@ -45,5 +54,13 @@ pub async fn qualify_services(client: &Client, names: Vec<&mut String>) {
         if !exists(&given[..end]).await && exists(&qualified).await {
             given.replace_range(..end, &qualified);
         }
+    }
+}
+
+/// The service with exactly that name. The route also takes prefixes of ids, such as `db`.
+pub async fn service(client: &Client, name: &str) -> anyhow::Result<Option<Value>> {
+    match client.get::<Value>(&format!("/services/{}", encode(name))).await {
+        Err(error) if is_not_found(&error) => Ok(None),
+        found => Ok(Some(found?).filter(|found| found["Spec"]["Name"] == name)),
     }
 }

@@ -214,11 +214,11 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack.get()?, json).await?,
         Action::Rollback { stack, revision, dry_run: true, keep_secrets, how, no_build: _ } => {
-            let stack = stack.get()?;
+            let (stack, revision) = stack.with_revision(revision, client).await?;
             super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how).await?;
         }
         Action::Rollback { stack, revision, dry_run: false, keep_secrets, how, no_build: _ } => {
-            let stack = stack.get()?;
+            let (stack, revision) = stack.with_revision(revision, client).await?;
             how.until_idle(client, &stack).await?;
             super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await?;
         }

@@ -101,6 +101,9 @@ impl<'a> Project<'a> {
             let shared = container.written.values().find(|source| written.iter().any(|own| own.overlaps(source)));
             let is_in_the_way = shared.is_some() || container.published.keys().any(|port| ports.contains(port));
             match (&container.service, shared, alike) {
+                (Some(_), ..) if self.checkout.is_for_run => self.refuse(successor.unwrap_or_default(), format!(
+                    "{who} is Compose's: use `docker compose run`, or move the project in with `skep apply` first"
+                )),
                 (Some(_), ..) if successor.is_some() || is_in_the_way => {
                     self.result.notes.push(format!("{who} is Compose's, and is stopped: remove it once the stack runs"));
                     self.result.takeover.0.entry(node).or_default().push(container.clone());

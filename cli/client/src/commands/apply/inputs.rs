@@ -33,7 +33,7 @@ pub struct InputFlags {
     env_file: Vec<PathBuf>,
     /// Include services of this profile; may be repeated, '*' for all
     #[arg(long)]
-    profile: Vec<String>,
+    pub(super) profile: Vec<String>,
     /// Create or update only this service and those that it depends on; may be repeated
     #[arg(long)]
     pub(super) service: Vec<String>,

@@ -9,6 +9,7 @@ pub mod cluster;
 pub mod commit;
 pub mod export;
 mod files;
+pub mod for_run;
 mod inputs;
 mod interrupt;
 mod wait;

@@ -174,6 +174,11 @@ impl Action {
 #[boxed(?Send)]
 pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
     let mut action = command.action;
+    if let Action::Run(flags) = &action
+        && let Some(key) = flags.service_and_command.first()
+    {
+        super::apply::for_run::prepare(client, key).await?;
+    }
     super::project::qualify_services(client, action.services()).await;
     match action {
         Action::Exec(flags) => return one_off::exec(flags, client).await,
