@@ -236,6 +236,7 @@ impl NodeServices {
             root: self.config.root.clone(),
             api_socket: crate::api::tasks::socket(&self.config),
             cluster_socket: crate::api::tasks::cluster_socket(&self.config),
+            serves_docker_socket: crate::api::tasks::serves_docker_socket(&self.config),
             parallel_starts: PARALLEL_STARTS,
             named_resources: self.config.generic.named.clone(),
         }))

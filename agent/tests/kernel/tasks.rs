@@ -61,6 +61,7 @@ impl Node {
             root: parts.dir.path().into(),
             api_socket: parts.dir.path().join("api.sock"),
             cluster_socket: parts.dir.path().join("all.sock"),
+            serves_docker_socket: false,
             parallel_starts: 4,
             named_resources: Vec::new(),
         });

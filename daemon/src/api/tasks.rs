@@ -28,9 +28,18 @@ pub async fn listen(config: &Config) -> anyhow::Result<[Listener; 2]> {
 
 /// Whether the host has a socket at Docker's path, or gets one from this daemon.
 pub fn has_docker_socket(config: &Config) -> bool {
-    DOCKER_SOCKETS.iter().map(Path::new).any(|path| {
-        config.api.hosts.iter().any(|host| matches!(host, ApiAddress::Unix(own) if own == path))
-            || config.api.read_only.iter().any(|own| own == path)
-            || path.metadata().is_ok_and(|file| file.file_type().is_socket())
-    })
+    serves_docker_socket(config)
+        || DOCKER_SOCKETS.iter().map(Path::new).any(|path| {
+            config.api.read_only.iter().any(|own| own == path)
+                || path.metadata().is_ok_and(|file| file.file_type().is_socket())
+        })
+}
+
+/// Whether that socket is this daemon's, with all rights.
+pub fn serves_docker_socket(config: &Config) -> bool {
+    let leads_to = |path: &Path, own: &Path| path == own || path.read_link().is_ok_and(|target| target == own);
+    DOCKER_SOCKETS
+        .iter()
+        .map(Path::new)
+        .any(|path| config.api.hosts.iter().any(|host| matches!(host, ApiAddress::Unix(own) if leads_to(path, own))))
 }

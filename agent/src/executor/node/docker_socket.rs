@@ -15,7 +15,8 @@ impl NodeExecutor {
         let socket = if sees_cluster { &self.cluster_socket } else { &self.api_socket };
         let is_socket = |path: &str| std::fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
         for mount in spec.mounts.iter_mut().filter(|mount| mount.is_docker_socket()) {
-            if self.description.lacks_docker_socket() && !is_socket(&mount.source) {
+            let is_missing = self.description.lacks_docker_socket() && !is_socket(&mount.source);
+            if is_missing || (sees_cluster && self.serves_docker_socket) {
                 mount.source = socket.display().to_string();
             }
         }

@@ -60,6 +60,8 @@ pub struct ExecutorParts {
     pub api_socket: PathBuf,
     /// The same, with the containers of applied services on other nodes.
     pub cluster_socket: PathBuf,
+    /// Docker's path leads to this daemon.
+    pub serves_docker_socket: bool,
     /// Containers of tasks that are created or started at a time.
     pub parallel_starts: usize,
     /// Named generic resources of the node, as (kind, name).
@@ -76,6 +78,7 @@ pub struct NodeExecutor {
     root: PathBuf,
     api_socket: PathBuf,
     cluster_socket: PathBuf,
+    serves_docker_socket: bool,
     named_resources: Vec<(String, String)>,
     starts: Arc<Semaphore>,
     prepared: Mutex<BTreeMap<TaskId, Prepared>>,
@@ -110,6 +113,7 @@ impl NodeExecutor {
             root,
             api_socket,
             cluster_socket,
+            serves_docker_socket,
             parallel_starts,
             named_resources,
         } = parts;
@@ -122,6 +126,7 @@ impl NodeExecutor {
             root,
             api_socket,
             cluster_socket,
+            serves_docker_socket,
             named_resources,
             starts: Arc::new(Semaphore::new(parallel_starts.max(1))),
             prepared: Mutex::default(),

@@ -77,7 +77,7 @@ impl Project<'_> {
                 continue;
             }
             let nodes = place.map_or_else(|| group.allowed.iter().flatten().copied().collect(), |node| vec![node]);
-            let services = self.specs_to_fit(&group, &nodes);
+            let services = group.members.iter().map(|member| self.members[*member].spec.clone()).collect();
             let home = group.members.iter().find_map(|member| self.members[*member].record()?.home);
             // A renamed service may have created the volume so recently that no node has reported it.
             let home = home.or_else(|| {
@@ -90,6 +90,9 @@ impl Project<'_> {
             open.push((group, place, first));
         }
         self.prefer_home(&mut questions, placed);
+        for (question, _) in questions.iter_mut().zip(&open).filter(|(_, (group, ..))| group.is_fixed()) {
+            self.drop_forbidden(question);
+        }
         let mut answers = self.state.fit(&questions).into_iter();
         for (group, place, first) in open {
             let (names, storage) = (self.service_names(&group.members), group.storage());
@@ -114,27 +117,16 @@ impl Project<'_> {
         }
     }
 
-    /// Without privileges if none of the nodes allows them. The group then gets a node, whose allowance the plan asks for.
-    fn specs_to_fit(&self, group: &Group, among: &[NodeId]) -> Vec<ServiceSpec> {
-        let mut specs = Vec::from_iter(group.members.iter().map(|member| self.members[*member].spec.clone()));
-        let needs = Vec::from_iter(specs.iter().flat_map(|spec| spec.task.allowances()));
-        let mut nodes = self.nodes.iter().filter(|node| among.is_empty() || among.contains(&node.id));
-        if group.is_fixed() && !nodes.any(|node| needs.iter().all(|what| node.grants(*what))) {
-            for spec in &mut specs {
-                // Only a manager's socket shows the cluster.
-                if among.is_empty()
-                    && spec.task.placement.constraints.is_empty()
-                    && spec.mounts().any(Mount::is_docker_socket)
-                {
-                    spec.task.placement.constraints.push("node.role==manager".to_owned());
-                }
-                for container in &mut spec.task.containers {
-                    (container.privileges, container.host_options) = (None, None);
-                    container.mounts.retain(|mount| !mount.is_docker_socket());
-                }
+    /// Drops the privileges if none of its nodes allows them. It then gets a node, whose allowance the plan asks for.
+    fn drop_forbidden(&self, group: &mut ServiceGroup) {
+        let needs = Vec::from_iter(group.services.iter().flat_map(|spec| spec.task.allowances()));
+        let mut nodes = self.nodes.iter().filter(|node| group.nodes.is_empty() || group.nodes.contains(&node.id));
+        if !nodes.any(|node| needs.iter().all(|what| node.grants(*what))) {
+            for container in group.services.iter_mut().flat_map(|spec| &mut spec.task.containers) {
+                (container.privileges, container.host_options) = (None, None);
+                container.mounts.retain(|mount| !mount.is_docker_socket());
             }
         }
-        specs
     }
 
     fn groups(&self, ties: Vec<Tie>) -> Vec<Group> {

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use skep_backend::state::{GroupFit, ServiceGroup};
+use skep_proto::model::container::Mount;
+use skep_proto::model::node::Allowance;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use super::paths::host_paths;
@@ -45,6 +47,14 @@ impl Project<'_> {
         let decided =
             groups.iter().filter(|group| is_of_host(group) && group.nodes.len() == 1).map(|group| group.nodes[0]);
         let of_host = most_frequent(of_hosts.filter_map(|service| fixed_node(&service.spec)).chain(decided));
+        // Only a manager's socket shows the cluster.
+        let managers = self.nodes.iter().filter(|node| node.manager.is_some());
+        let manager = managers.max_by_key(|node| (node.grants(Allowance::Socket), Some(node.id) == of_host));
+        for group in groups.iter_mut().filter(|group| group.preferred.is_none()) {
+            if group.services.iter().flat_map(ServiceSpec::mounts).any(Mount::is_docker_socket) {
+                group.preferred = manager.map(|node| node.id);
+            }
+        }
         let of_stack = most_frequent(placed.into_iter().chain(groups.iter().filter_map(|group| group.preferred)))
             .or_else(|| {
                 let services = groups.iter().flat_map(|group| group.services.clone()).collect();
