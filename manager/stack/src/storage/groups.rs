@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::{GroupFit, ServiceGroup};
 use skep_plan::listed;
-use skep_proto::model::container::Mount;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
@@ -214,22 +213,7 @@ impl Project<'_> {
             is_news |= member.record().cloned().unwrap_or_default() != member.storage;
         }
         if is_news {
-            self.warn_of_sockets(group, node);
             self.result.notes.extend(self.describe(group, node));
-        }
-    }
-
-    fn warn_of_sockets(&mut self, group: &Group, node: Option<NodeId>) {
-        let Some(worker) = node.and_then(|node| self.state.node(node)).filter(|node| node.manager.is_none()) else {
-            return;
-        };
-        let members = group.members.iter().map(|member| &self.members[*member]);
-        for member in members.filter(|member| member.spec.mounts().any(Mount::is_docker_socket)) {
-            let (name, host) = (member.name(), &worker.description.hostname);
-            self.result.warnings.push(format!(
-                "{name} runs on the worker {host}, whose socket shows only its own containers: a proxy needs the \
-                 constraint node.role==manager"
-            ));
         }
     }
 
