@@ -21,7 +21,13 @@ use crate::store::{Change, Group, State};
 
 pub fn create(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State) -> Result<Change, ControlError> {
     // `service run` makes a job of a service's spec.
-    if spec.annotations.labels.contains_key(RUN_OF_LABEL) {
+    if let Some(original) = spec.annotations.labels.get(RUN_OF_LABEL) {
+        // Elsewhere its host paths would be other folders.
+        if let Some(storage) = state.services().named(original).and_then(|original| original.spec.storage.as_ref())
+            && !storage.nodes.is_empty()
+        {
+            spec.storage.get_or_insert_default().nodes.clone_from(&storage.nodes);
+        }
         spec.task.pre_deploy.clear();
         remove_identity(&mut spec);
     }
