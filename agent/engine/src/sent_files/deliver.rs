@@ -38,6 +38,11 @@ pub fn is_delivered(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
     Ok(delivery.is_in(&State::read(&Disk::open(volume)?)?))
 }
 
+/// Whether the location has had no files of the service, or was reset since.
+pub fn is_forgotten(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
+    Ok(!State::read(&Disk::open(volume)?)?.at(&delivery.scope.location).services.contains_key(&delivery.service))
+}
+
 /// Returns false if the location is data, and has got nothing. Files that it has had before are a rollback: they
 /// replace those that containers have not changed. Files that git did not track are removed only with consent.
 pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayers) -> io::Result<bool> {

@@ -188,7 +188,7 @@ impl NodeExecutor {
         self.wait_for_client(unit, index).await?;
         self.fill_folders(unit, index, &prepared.containers[index].0).await?;
         self.clear_message(unit, index).await?;
-        if !self.is_restartable(unit) {
+        if !self.is_restartable(unit) || self.was_reset(unit, &prepared.containers[index].0).await {
             self.write_sent_files(unit, prepared, index).await?;
         }
         let lock = self.runner.lock(Owner::Task(unit.task.id)).await;

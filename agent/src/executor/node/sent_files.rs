@@ -65,6 +65,24 @@ impl NodeExecutor {
         Ok(held)
     }
 
+    /// Whether `skep stack files reset` has removed files that a container had before its restart.
+    pub(super) async fn was_reset(&self, unit: &TaskUnit, spec: &ContainerSpec) -> bool {
+        let mut all = Vec::new();
+        for mount in spec.mounts.iter().filter(|mount| mount.sent_files().is_some()) {
+            let Ok(volume) = self.runner.volumes.get(&mount.source) else { continue };
+            all.push((
+                volume.mountpoint,
+                mount.subpath(),
+                deliveries(&unit.spec.service_name, mount).unwrap_or_default(),
+            ));
+        }
+        let lacks = |(volume, subpath, parts): &(PathBuf, String, Vec<Delivery>)| {
+            !volume.join(subpath).exists()
+                || parts.iter().any(|part| sent_files::is_forgotten(volume, part).unwrap_or(false))
+        };
+        !all.is_empty() && skep_io::task::spawn_blocking(move || all.iter().any(lacks)).await.unwrap_or(false)
+    }
+
     /// Before the start of container number `index`.
     pub(super) async fn write_sent_files(
         &self,
