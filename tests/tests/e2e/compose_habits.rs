@@ -1,6 +1,7 @@
 //! What users of Compose do on the second day, on an applied stack whose containers are on another node.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::ensure;
@@ -11,20 +12,28 @@ const COMPOSE: &str = r#"
 name: shop
 x-idle: &idle {image: "busybox:test", command: sh -c "echo up; sleep 9999", stop_signal: SIGKILL, restart: always}
 services:
-  db: {<<: *idle, ports: ["8080:80"], networks: [default, proxy], deploy: {placement: {constraints: [node.role==worker]}}}
+  db:
+    <<: *idle
+    ports: ["8080:80"]
+    networks: [default, proxy]
+    volumes: ["./data:/data"]
+    deploy: {placement: {constraints: [node.role==worker]}}
   proxy: {<<: *idle, volumes: ["/var/run/docker.sock:/docker.sock"], networks: [proxy], environment: [MODE]}
 networks: {proxy: {external: true}}
 "#;
+
+/// The output of a command in the project's directory, as an error if it fails.
+fn run_in(dir: &Path, command: &mut Command) -> Result<String, String> {
+    let output = command.current_dir(dir).output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    if output.status.success() { Ok(text) } else { Err(text) }
+}
 
 #[test]
 #[ignore = "needs root"]
 fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
-    let run = |command: &mut Command| {
-        let output = command.current_dir(&dir).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        if output.status.success() { Ok(text) } else { Err(text) }
-    };
+    let run = |command: &mut Command| run_in(dir.path(), command);
     let skep = |line: &str| run(&mut lab.skep_command("m1", line)).unwrap();
     let compose = |line: &str| {
         let mut command = Command::new(std::env::var_os("COMPOSE").unwrap());
@@ -35,6 +44,9 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     fs::write(dir.path().join("compose.yml"), COMPOSE).unwrap();
     skep("node policy m1 --allow socket");
     lab.docker("m1", "network create proxy").unwrap();
+    fs::create_dir(dir.path().join("data")).unwrap();
+    fs::write(dir.path().join("data/sent"), "sent").unwrap();
+    skep("service run db cp /data/sent /data/generated");
     skep("apply --build");
     assert_eq!(lab.docker("m1", "network ls --filter name=proxy --format {{.Driver}}").unwrap(), "overlay\n");
 
@@ -62,6 +74,9 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
         Ok(())
     });
 
+    lab.docker("m1", "run --rm --network shop_default busybox:test nslookup -type=a shop-db-1.").unwrap();
+    edit_and_reset_a_folder(&lab, dir.path());
+
     fs::write(dir.path().join(".env"), "MODE=new").unwrap();
     assert!(skep("apply --dry-run --service db").contains("no changes"));
     assert!(skep("stack ps").contains("shop_db.1"));
@@ -74,4 +89,25 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
         let refusal = compose(line).unwrap_err();
         assert!(refusal.contains(advice), "{line}: {refusal}");
     }
+}
+
+fn edit_and_reset_a_folder(lab: &Lab, dir: &Path) {
+    let files = |line: &str| run_in(dir, &mut lab.skep_command("m1", format!("stack files {line}").as_str()));
+    let docker = |line: &str| lab.docker("m1", line).unwrap();
+    files("get ./data copy").unwrap();
+    assert_eq!(fs::read_to_string(dir.join("copy/generated")).unwrap(), "sent");
+    files("chown -R 472:473 data").unwrap();
+    fs::write(dir.join("copy/sent"), "edited").unwrap();
+    fs::write(dir.join("copy/new"), "").unwrap();
+    files("put copy ./data").unwrap();
+    assert_eq!(docker("exec shop-db-1 cat /data/sent"), "edited");
+    let listed = files("ls ./data --format {{.Name}}={{.Owner}}").unwrap();
+    assert_eq!(listed, "./=472:473\ngenerated=472:473\nnew=472:473\nsent=472:473\n");
+
+    assert!(files("reset --force ./data").unwrap_err().contains("stop that first"));
+    docker("stop shop-db-1");
+    assert!(files("reset ./data").unwrap_err().contains("nothing was deleted"));
+    files("reset --force ./data").unwrap();
+    docker("start shop-db-1");
+    assert_eq!(docker("exec shop-db-1 grep -r . /data"), "/data/sent:sent\n");
 }

@@ -1,9 +1,11 @@
+mod moving_in;
+
 use std::collections::BTreeMap;
 
 use skep_backend::state::testing::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
-use skep_plan::checkout::PathKind;
+use skep_plan::checkout::{ImportSource, PathKind};
 use skep_plan::{How, Prune};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::mount_source::MountSource;
@@ -26,6 +28,7 @@ struct Site {
     client_node: Option<NodeId>,
     is_swarm: bool,
     imports: Vec<&'static str>,
+    import_sources: BTreeMap<String, ImportSource>,
     how: How,
     /// Of the last apply.
     text: String,
@@ -55,6 +58,7 @@ impl Site {
             client_node: None,
             is_swarm: false,
             imports,
+            import_sources: BTreeMap::new(),
             how: How { force: false, prune: Prune::Owned },
             text: String::new(),
             notes,
@@ -79,6 +83,7 @@ impl Site {
         if let Some(checkout) = &mut request.wanted.checkout {
             checkout.node = self.client_node;
             checkout.imports = self.imports.iter().map(|path| (*path).to_owned()).collect();
+            checkout.import_sources.clone_from(&self.import_sources);
             checkout.paths.values_mut().for_each(|path| path.kind = PathKind::Directory);
         }
         self.run(request)
@@ -488,31 +493,6 @@ fn a_renamed_writer_is_removed_first_and_another_checkout_must_say_so() {
 }
 
 #[test]
-fn a_project_of_compose_is_taken_over_where_its_data_is() {
-    let mut site = Site::new();
-    let written =
-        [("/db", MountSource::Path("/opt/demo/db".into())), ("/x", MountSource::Volume("0a1b".into(), String::new()))];
-    let container = |name: &str, service: Option<&str>| FoundContainer {
-        name: name.into(),
-        service: service.map(str::to_owned),
-        is_active: true,
-        written: written.clone().map(|(target, source)| (target.to_owned(), source)).into(),
-        ..FoundContainer::default()
-    };
-    site.facts.surveys.get_mut(&id("w1")).unwrap().containers =
-        vec![container("demo-db-1", Some("db")), container("dump", None)];
-    let loss = site.apply(&["db: volumes: ['./db:/db', /x]"], "").unwrap_err();
-    assert!(loss.starts_with("/x was a volume of the container demo-db-1 and is now db:/x"), "{loss}");
-    site.apply(&["db: volumes: ['./db:/db']"], "").unwrap();
-    assert_eq!((site.mounts("db"), site.nodes("db")), (vec!["/db=/opt/demo/db".to_owned()], vec![id("w1")]));
-    let expected = [
-        "the container demo-db-1 on node w1 is Compose's, and is stopped: remove it once the stack runs",
-        "the container dump on node w1 writes to /opt/demo/db too, and keeps running",
-    ];
-    assert_eq!(site.notes[2..], expected);
-}
-
-#[test]
 fn storage_passes_to_another_service_only_after_its_writer_has_stopped() {
     let mut site = Site::new();
     site.apply(&["app: volumes: ['v:/v']"], "v: ").unwrap();
@@ -588,47 +568,25 @@ fn new_data_and_the_hosts_network_go_where_the_stack_has_data() {
     assert_eq!(site.changes, 0);
 }
 
-/// A site where w1 runs a container of the image `x` with this storage at `/db`.
-fn beside_container(service: Option<&str>, source: MountSource) -> Site {
-    let mut site = Site::new();
-    site.facts.surveys.get_mut(&id("w1")).unwrap().containers.push(FoundContainer {
-        name: "old".into(),
-        service: service.map(str::to_owned),
-        image: "x".into(),
-        directory: "/opt/demo".into(),
-        is_active: true,
-        written: [("/db".into(), source)].into(),
-        ..FoundContainer::default()
-    });
-    site
-}
-
-#[test]
-fn a_takeover_finds_the_folder_of_a_renamed_service() {
-    let mut site = beside_container(Some("db"), MountSource::Path("/opt/demo/data".into()));
-    site.apply(&["pg: volumes: ['./data:/pg']"], "").unwrap();
-    assert_eq!((site.mounts("pg"), site.nodes("pg")), (vec!["/pg=/opt/demo/data".to_owned()], vec![id("w1")]));
-    assert!(site.notes.last().unwrap().contains("is Compose's, and is stopped"), "{:?}", site.notes);
-}
-
-#[test]
-fn a_takeover_is_refused_if_it_would_wait_or_run_a_second_database() {
-    let elsewhere = "db: volumes: ['v:/db'], deploy: {placement: {constraints: [node.hostname==w2]}}";
-    for (service, line, expected) in [
-        (Some("db"), elsewhere, "the volume demo_v cannot leave node w1"),
-        (None, "db: volumes: ['v:/db']", "the container old on node w1 runs the same image"),
-    ] {
-        let mut site = beside_container(service, MountSource::Volume("demo_v".into(), String::new()));
-        site.put_volume("w1", "demo_v");
-        let refusal = site.apply(&[line], "v: ").unwrap_err();
-        assert!(refusal.starts_with(expected), "{refusal}");
-    }
-}
-
 #[test]
 fn a_volume_that_no_node_has_reported_yet_is_data_too() {
     let mut site = Site::new();
     site.apply(&["db: volumes: ['a:/db']"], "a: ").unwrap();
     site.start("db", "w2");
     assert!(site.apply(&["pg: volumes: ['b:/db']"], "b: ").unwrap_err().starts_with("/db was a and is now b"));
+}
+
+#[test]
+fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
+    let (mut site, services) = (Site::new(), ["a: gpus: all, volumes: ['v:/v']", "b: volumes: ['v:/v']"]);
+    for node in &mut site.fake.nodes {
+        node.spec.annotations.labels.insert(skep_proto::labels::ALLOW_LABEL.into(), "device".into());
+    }
+    assert!(site.apply(&services, "v: ").unwrap_err().starts_with("no node has the device nvidia.com/gpu=all"));
+    site.facts.surveys.get_mut(&id("w2")).unwrap().devices.insert("nvidia.com/gpu=all".into());
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!((site.nodes("a"), site.nodes("b")), (vec![id("w2")], vec![id("w2")]));
+    site.facts.surveys.remove(&id("w2"));
+    site.apply(&services, "v: ").unwrap();
+    assert_eq!(site.changes, 0);
 }
