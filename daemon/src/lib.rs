@@ -169,6 +169,7 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     for listener in early.complete(&config.api).await?.into_iter().chain([for_tasks]) {
         servers.spawn(erase(docker::serve(listener, router.clone(), stop.clone(), SHUTDOWN_GRACE)));
     }
+    config.api.sockets().for_each(|socket| services.containers().rebind(socket));
     servers.spawn(erase(docker::serve(for_applied, docker::as_one_host(router), stop.clone(), SHUTDOWN_GRACE)));
     tracing::info!(node.name = %config.node_name, version = env!("CARGO_PKG_VERSION"), commit, "the daemon is ready");
     systemd::notify_ready();

@@ -143,6 +143,13 @@ pub async fn open_read_only(config: &ApiConfig) -> anyhow::Result<Vec<Listener>>
 }
 
 impl ApiConfig {
+    /// The Unix sockets that the daemon creates at each start.
+    pub fn sockets(&self) -> impl Iterator<Item = &PathBuf> {
+        let full =
+            self.hosts.iter().filter_map(|host| if let ApiAddress::Unix(path) = host { Some(path) } else { None });
+        full.chain(&self.read_only)
+    }
+
     /// Docker's warnings about addresses that anyone may use (moby `daemon/info.go`).
     pub fn warnings(&self) -> Vec<String> {
         let verified = self.tls.as_ref().is_some_and(|files| files.ca.is_some());

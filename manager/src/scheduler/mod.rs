@@ -229,8 +229,11 @@ impl Round<'_> {
         let (allowed, full): (Vec<u32>, Vec<u32>) = fitting.iter().partition(|handle| own.allows(*handle, spec));
         refused.add(Filter::MaxReplicas, full.len());
         let needs_api = spec.service.spec.mounts().any(skep_proto::model::container::Mount::is_docker_socket);
+        // Under Swarm's life cycle, a host's own socket is as good as a manager's.
         let is_worker = |node| {
-            state.nodes().at(node).is_some_and(|node| node.manager.is_none() && node.description.lacks_docker_socket())
+            state.nodes().at(node).is_some_and(|node| {
+                node.manager.is_none() && (spec.task.restarts_in_place || node.description.lacks_docker_socket())
+            })
         };
         let keys = allowed
             .into_iter()
