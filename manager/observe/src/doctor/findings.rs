@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use skep_proto::model::TaskState;
 use skep_proto::model::doctor::{Check, Diagnosis, Known, NodeDiagnosis, Outcome};
+use skep_proto::model::status::PodPhase;
 
 use skep_backend::control::TaskView;
 
@@ -59,7 +60,7 @@ impl From<&TaskView> for StoredTask {
             id: task.id.to_string(),
             service: task.service.map(|id| id.to_string()).unwrap_or_default(),
             networks: view.networks.iter().map(|network| network.id.to_string()).collect(),
-            is_ready: is_running && !has_probe,
+            is_ready: is_running && !has_probe && task.in_place().is_none_or(|own| own.phase == PodPhase::Ready),
             has_ended: task.status.state > TaskState::Running,
         }
     }
