@@ -74,6 +74,10 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
 /// Puts the id into the path of a request that names a container by its `container_name`. Such a request is forwarded
 /// even to this node, whose routes have read the path already.
 async fn locate_named(app: &App, name: &str, request: &mut Request) -> Result<Location, ControlError> {
+    // `docker rm` is for the container that Compose has left.
+    if request.method() == Method::DELETE && app.engine().container(name).await.is_ok() {
+        return Ok(Location::Here);
+    }
     let Some(found) = app.backend.locate_named(name).await? else { return Ok(Location::Here) };
     let rest = request.uri().path().splitn(4, '/').nth(3).map(|rest| format!("/{rest}")).unwrap_or_default();
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();

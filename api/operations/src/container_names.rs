@@ -5,8 +5,9 @@ use std::sync::Arc;
 use skep_backend::ControlError;
 use skep_backend::control::ContainerLocation;
 use skep_backend::state::ClusterState;
-use skep_proto::labels::CONTAINER_NAME_LABEL;
+use skep_proto::labels::{CONTAINER_NAME_LABEL, STACK_LABEL};
 use skep_proto::model::compose::ComposeService;
+use skep_proto::model::engine::Container;
 use skep_proto::model::{ContainerId, Service, TaskState};
 
 /// The service that has the name.
@@ -45,6 +46,19 @@ pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLoca
         (!task.status.state.is_terminal(), is_wanted, std::cmp::Reverse(task.slot), task.meta.created_at)
     });
     Ok(best.and_then(|task| Some(ContainerLocation { container: ContainerId::of_task(task.id, 0), node: task.node? })))
+}
+
+/// As [`find`], if the service is of the project for which Compose has made the plain container.
+///
+/// # Errors
+/// Those of [`service`].
+pub fn find_successor(
+    state: &dyn ClusterState,
+    name: &str,
+    plain: &Container,
+) -> Result<Option<ContainerLocation>, ControlError> {
+    let stack = service(state, name)?.and_then(|service| service.spec.annotations.labels.get(STACK_LABEL).cloned());
+    if stack.is_some_and(|stack| plain.compose_service(&stack).is_some()) { find(state, name) } else { Ok(None) }
 }
 
 fn slot(service: &Service, name: &str) -> Option<u32> {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use skep_backend::control::ContainerLocation;
 use skep_backend::{ControlError, ControlPlane, EngineError};
+use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::{Availability, ContainerId, Node, NodeId, NodeState};
 
 use crate::Backend;
@@ -28,6 +29,7 @@ impl Backend {
     }
 
     /// Finds the container of the service that has this `container_name`, unless this node has a container of that name.
+    /// One that a stack has taken over from Compose does not count, so that no command reaches it by mistake.
     ///
     /// # Errors
     /// When several services have the name.
@@ -35,6 +37,9 @@ impl Backend {
         match (self.engine.container(name).await, self.control()) {
             (Err(EngineError::NoSuchContainer(_)), Ok(control)) => {
                 crate::container_names::find(&*control.state(), name)
+            }
+            (Ok(own), Ok(control)) if own.state.pid == 0 && own.config.spec.labels.contains_key(PROJECT_LABEL) => {
+                crate::container_names::find_successor(&*control.state(), name, &own)
             }
             _ => Ok(None),
         }

@@ -23,11 +23,12 @@ impl Backend {
     /// Those of [`Self::locate_named`] and [`Self::perform`], and when the new task does not start.
     pub async fn replace_task_of(&self, container: &str, is_restart: bool) -> Result<bool, ControlError> {
         let Ok(control) = self.control() else { return Ok(false) };
-        if self.engine.container(container).await.is_ok_and(|found| found.config.task.is_none()) {
+        let named = self.locate_named(container).await?;
+        if named.is_none() && self.engine.container(container).await.is_ok_and(|found| found.config.task.is_none()) {
             return Ok(false);
         }
         let state = control.state();
-        let service = match self.locate_named(container).await? {
+        let service = match named {
             Some(_) => container_names::service(&*state, container)?,
             None => by_id(&*state, container),
         };

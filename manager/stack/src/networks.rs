@@ -50,7 +50,8 @@ pub async fn adopt(
             let users = listed(&Vec::from_iter(users.into_iter().map(|user| user.config.name)), "and");
             let message = format!(
                 "the network {name} is a bridge of one node, and cannot become the cluster's while it has containers: run \
-                 `docker network disconnect {name}` for {users}, apply, and connect them again"
+                 `docker network disconnect {name}` for {users}, apply, connect them again, and restart a proxy among them, \
+                 since their addresses change; until then they do not reach each other"
             );
             remarks.refusals.push(Refusal { about: name.clone(), message });
         }

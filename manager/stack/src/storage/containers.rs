@@ -105,7 +105,7 @@ impl<'a> Project<'a> {
                     "{who} is Compose's: use `docker compose run`, or move the project in with `skep apply` first"
                 )),
                 (Some(_), ..) if successor.is_some() || is_in_the_way => {
-                    self.result.notes.push(format!("{who} is Compose's, and is stopped: remove it once the stack runs"));
+                    self.result.notes.push(format!("{who} is Compose's, and the apply stops it: remove it once the stack runs"));
                     self.result.takeover.0.entry(node).or_default().push(container.clone());
                     self.check_place(node, container);
                 }

@@ -21,7 +21,7 @@ fn a_project_of_compose_is_taken_over_where_its_data_is() {
     site.apply(&["db: volumes: ['./db:/db']"], "").unwrap();
     assert_eq!((site.mounts("db"), site.nodes("db")), (vec!["/db=/opt/demo/db".to_owned()], vec![id("w1")]));
     let expected = [
-        "the container demo-db-1 on node w1 is Compose's, and is stopped: remove it once the stack runs",
+        "the container demo-db-1 on node w1 is Compose's, and the apply stops it: remove it once the stack runs",
         "the container dump on node w1 writes to /opt/demo/db too, and keeps running",
     ];
     assert_eq!(site.notes[2..], expected);
@@ -47,7 +47,7 @@ fn a_takeover_finds_the_folder_of_a_renamed_service() {
     let mut site = beside_container(Some("db"), MountSource::Path("/opt/demo/data".into()));
     site.apply(&["pg: volumes: ['./data:/pg']"], "").unwrap();
     assert_eq!((site.mounts("pg"), site.nodes("pg")), (vec!["/pg=/opt/demo/data".to_owned()], vec![id("w1")]));
-    assert!(site.notes.last().unwrap().contains("is Compose's, and is stopped"), "{:?}", site.notes);
+    assert!(site.notes.last().unwrap().contains("is Compose's, and the apply stops it"), "{:?}", site.notes);
 }
 
 #[test]
