@@ -10,7 +10,7 @@ use skep_backend::RemoteError;
 use skep_docker_json::types::container::{ContainerSummary, Port};
 use skep_operations::applied;
 use skep_proto::labels::{STACK_LABEL, TASK_ID_LABEL};
-use skep_proto::model::compose::{ComposeService, NETWORK_LABEL, PROJECT_LABEL};
+use skep_proto::model::compose::{ComposeService, NETWORK_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::{ContainerId, Labels, NodeId};
 
@@ -36,6 +36,8 @@ pub fn as_one_host(router: Router) -> Router {
 pub(crate) struct Scope {
     /// `None` for all.
     pub project: Option<String>,
+    /// By its name in the file; `None` for all.
+    service: Option<String>,
 }
 
 impl Scope {
@@ -43,7 +45,11 @@ impl Scope {
     pub fn of(socket: Option<Extension<OneHost>>, filters: &Filters) -> Option<Self> {
         let asked = filters.get("label").into_iter().find(|label| label.split('=').next() == Some(PROJECT_LABEL));
         let project = asked.as_ref().and_then(|label| Some(label.split_once('=')?.1.to_owned()));
-        (socket.is_some() || asked.is_some()).then_some(Self { project })
+        let service = filters
+            .get("label")
+            .into_iter()
+            .find_map(|label| Some(label.strip_prefix(SERVICE_LABEL)?.strip_prefix('=')?.to_owned()));
+        (socket.is_some() || asked.is_some()).then_some(Self { project, service })
     }
 
     /// Adds what other nodes answer to `query`, and gives all of them Compose's names and their published ports. A node that
@@ -54,6 +60,18 @@ impl Scope {
         let (mut current, mut nodes, mut projects) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         for (service, own) in services.iter().filter_map(|one| Some((one, ComposeService::of(&one.spec)?))) {
             projects.insert(own.project);
+            if self.service.as_ref().is_some_and(|key| key != own.key) {
+                continue;
+            }
+            if self.project.is_some()
+                && let Some(node) = applied::lost_node(&*state, service)
+            {
+                return Err(ApiError::conflict(format!(
+                    "{} may still run on the node {node}, which is down: see `skep stack ps {}`, and give other containers \
+                     to `docker` by name",
+                    own.key, own.project
+                )));
+            }
             for task in applied::tasks(&*state, service) {
                 nodes.extend(task.node);
                 current.insert(ContainerId::of_task(task.id, 0).to_string(), (own.container_name(task.slot), service));

@@ -40,6 +40,17 @@ pub fn tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
     all
 }
 
+/// The host name of a node that is down, with a task that nothing has replaced.
+pub fn lost_node(state: &dyn ClusterState, service: &Service) -> Option<String> {
+    let all = state.tasks_of(service.id);
+    let is_replaced = |task: &Task| {
+        all.iter().any(|other| other.slot == task.slot && other.node != task.node && other.in_place().is_some())
+    };
+    let alone = all.iter().filter(|task| task.in_place().is_some() && !is_replaced(task));
+    let lost = alone.filter_map(|task| state.node(task.node?)).find(|node| node.state == NodeState::Down)?;
+    Some(lost.description.hostname.clone())
+}
+
 impl Backend {
     /// The events of these containers on other nodes, from `since` on. It never ends: a node that was out of reach is asked
     /// for the events since its last one.
