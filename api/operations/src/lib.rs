@@ -6,7 +6,7 @@
 pub mod access;
 mod actions;
 pub mod applied;
-mod container_names;
+pub mod container_names;
 pub mod documents;
 mod exec;
 pub mod history;

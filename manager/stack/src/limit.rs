@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
+use skep_proto::labels::CONTAINER_NAME_LABEL;
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::protection::is_name;
 use skep_proto::model::sent_files::{SentFiles, is_image_of};
@@ -255,6 +256,7 @@ impl<'a> Scope<'a> {
         self.name("service", name, false)?;
         let check = || {
             self.own_labels(labels)?;
+            labels.get(CONTAINER_NAME_LABEL).into_iter().try_for_each(|name| self.container_name(name))?;
             route::secrets(labels).try_for_each(|secret| self.file_name(FileKind::Secret, secret))?;
             route::of(labels)
                 .iter()
@@ -264,6 +266,13 @@ impl<'a> Scope<'a> {
             self.task(task)
         };
         check().map_err(|what| format!("{what} (service {name})"))
+    }
+
+    /// A name that two services have reaches neither. One that is ambiguous already stays so.
+    fn container_name(&self, name: &str) -> Verdict {
+        let holder = skep_operations::container_names::service(self.state, name).ok().flatten();
+        let is_free = holder.is_none_or(|service| observe::is_of(&service.spec.annotations, self.stack));
+        unless(is_free, || format!("the container name {name}, which another stack has"))
     }
 
     fn storage(&self, storage: &ServiceStorage) -> Verdict {

@@ -231,6 +231,18 @@ fn a_token_takes_neither_a_closed_path_nor_a_host_from_a_route_for_all() {
 }
 
 #[test]
+fn a_token_takes_no_container_name_of_another_stack() {
+    let mut store = Store::new();
+    store.apply("demo", &file(&[("db", "container_name: own")]));
+    store.apply("other", &file(&[("db", "container_name: taken")]));
+    let is_allowed = |name: &str| {
+        let request = store.request("demo", &file(&[("db", &format!("container_name: {name}"))])).unwrap();
+        StackLimit::of_token(["demo".to_owned()]).check_request(&request, &*store.0.state()).is_ok()
+    };
+    assert_eq!(["own", "free", "taken"].map(is_allowed), [true, true, false]);
+}
+
+#[test]
 fn pod_security_judges_what_an_apply_adds() {
     let mut store = Store::new();
     store.apply("demo", &file(&[("a", "cap_add: [NET_ADMIN]")]));
