@@ -12,6 +12,7 @@ use skep_proto::model::engine::Volume;
 use skep_proto::model::recovery::RecoveryStatus;
 use skep_proto::model::sent_files::CONTENT;
 use skep_proto::model::stack::storage::folder_words;
+pub use skep_proto::model::stack::storage::is_anonymous;
 use skep_proto::model::standby::{Standby, StandbyStatus};
 use skep_proto::model::transfer::{MovePhase, MoveProgress, MoveStatus};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
@@ -27,11 +28,6 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 struct Live {
     progress: BTreeMap<NodeId, BTreeMap<String, MoveProgress>>,
     standby_ages: BTreeMap<NodeId, BTreeMap<String, Duration>>,
-}
-
-/// Docker's names of anonymous volumes, which no service can name.
-pub fn is_anonymous(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 impl Backend {

@@ -1,4 +1,5 @@
 //! What users of Compose do on the second day, on an applied stack whose containers are on another node.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 use std::path::Path;
@@ -29,17 +30,26 @@ fn run_in(dir: &Path, command: &mut Command) -> Result<String, String> {
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
+fn compose(lab: &Lab, dir: &Path, line: &str) -> Result<String, String> {
+    let mut command = Command::new(std::env::var_os("COMPOSE").unwrap());
+    command.env("DOCKER_HOST", format!("unix://{}", lab.socket("m1"))).env("DOCKER_CONFIG", dir);
+    run_in(dir, command.args(line.split(' ')))
+}
+
+/// Runs skep's client on the socket that the proxy has mounted.
+fn as_proxy(lab: &Lab, line: &str) -> Result<String, String> {
+    let pid = lab.docker("m1", "inspect -f {{.State.Pid}} shop-proxy-1").map_err(|error| error.to_string())?;
+    let (program, socket) = (lab.skep_command("m1", "ps"), format!("unix:///proc/{}/root/docker.sock", pid.trim()));
+    run_in(Path::new("/"), Command::new(program.get_program()).args(["-H", &socket]).args(line.split(' ')))
+}
+
 #[test]
 #[ignore = "needs root"]
 fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().unwrap());
     let run = |command: &mut Command| run_in(dir.path(), command);
     let skep = |line: &str| run(&mut lab.skep_command("m1", line)).unwrap();
-    let compose = |line: &str| {
-        let mut command = Command::new(std::env::var_os("COMPOSE").unwrap());
-        command.env("DOCKER_HOST", format!("unix://{}", lab.socket("m1"))).env("DOCKER_CONFIG", dir.path());
-        run(command.args(line.split(' ')))
-    };
+    let compose = |line: &str| compose(&lab, dir.path(), line);
     load_busybox(&lab);
     fs::write(dir.path().join("compose.yml"), COMPOSE).unwrap();
     skep("node policy m1 --allow socket");
@@ -61,10 +71,7 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     assert_eq!(lab.docker("m1", "exec shop-db-1 cat /kept").unwrap(), COMPOSE);
     assert!(compose("logs db").unwrap().contains("| up"));
 
-    let pid = lab.docker("m1", "inspect -f {{.State.Pid}} shop-proxy-1").unwrap();
-    let (program, socket) = (lab.skep_command("m1", "ps"), format!("unix:///proc/{}/root/docker.sock", pid.trim()));
-    let inside =
-        |line: &str| run(Command::new(program.get_program()).args(["-H", &socket]).args(line.split(' '))).unwrap();
+    let inside = |line: &str| as_proxy(&lab, line).unwrap();
     assert!(inside("ps").contains("shop-db-1"));
     compose("restart db").unwrap();
     eventually("the socket has the events of the other node", || {
@@ -110,4 +117,42 @@ fn edit_and_reset_a_folder(lab: &Lab, dir: &Path) {
     files("reset --force ./data").unwrap();
     docker("start shop-db-1");
     assert_eq!(docker("exec shop-db-1 grep -r . /data"), "/data/sent:sent\n");
+}
+
+const MOVED_IN: &str = r#"
+name: shop
+x-idle: &idle {image: "busybox:test", command: sleep 9999, stop_signal: SIGKILL}
+services:
+  migrate: {<<: *idle, command: "true"}
+  db: {<<: *idle, volumes: [/data], depends_on: {migrate: {condition: service_completed_successfully}}}
+  proxy: {<<: *idle, volumes: ["/var/run/docker.sock:/docker.sock"]}
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn a_project_moves_in_where_skep_has_replaced_docker() {
+    let (lab, dir) =
+        (Lab::up(1, 1, &["--daemon-arg=--host=unix:///var/run/docker.sock"]), tempfile::tempdir().unwrap());
+    let (compose, docker) =
+        (|line| compose(&lab, dir.path(), line).unwrap(), |line: &str| lab.docker("m1", line).unwrap());
+    load_busybox(&lab);
+    fs::write(dir.path().join("compose.yml"), MOVED_IN).unwrap();
+    compose("up -d");
+    docker("exec shop-db-1 touch /data/row");
+    for command in ["kill m1", "start m1"] {
+        lab.lab(command).unwrap();
+    }
+    eventually("the proxy has the new socket", || as_proxy(&lab, "node ls").map(drop).map_err(anyhow::Error::msg));
+    eventually("both nodes are back", || {
+        ensure!(lab.docker("m1", "node ls --format {{.Status}}")? == "Ready\nReady\n");
+        Ok(())
+    });
+
+    run_in(dir.path(), &mut lab.skep_command("m1", "apply")).unwrap();
+    assert!(as_proxy(&lab, "ps").unwrap().contains("shop-db-1"));
+    compose("stop");
+    compose("start");
+    assert_eq!(docker("exec shop-db-1 ls /data"), "row\n");
+    docker("rm --volumes shop-db-1");
+    assert_eq!(docker("exec shop-db-1 ls /data"), "row\n");
 }

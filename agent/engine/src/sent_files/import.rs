@@ -35,7 +35,7 @@ pub fn import(volume: &Path, source: &Path) -> io::Result<()> {
         None if has_content => return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the volume is not empty")),
         Some(Import::Copied) | None => {
             let stage = record.new_stage()?;
-            copy(source, &stage)?;
+            copy_tree(source, &stage, COPY)?;
             record.flush()?;
             record.state.import = Some(Import::Copied);
             record.save_state()?;
@@ -49,11 +49,11 @@ pub fn import(volume: &Path, source: &Path) -> io::Result<()> {
 }
 
 /// Through an archive, which keeps owners, modes, times, attributes and both kinds of links.
-fn copy(source: &Path, stage: &Node) -> io::Result<()> {
+pub(crate) fn copy_tree(source: &Path, stage: &Node, name: &[u8]) -> io::Result<()> {
     let top = Node::new(fs::open(source, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
     let (root, (reader, writer)) = (stage.as_fd().try_clone_to_owned()?, io::pipe()?);
     std::thread::scope(|scope| {
-        let packing = scope.spawn(move || pack_tree(&top, Some(COPY), BufWriter::new(writer), &|| Ok(())));
+        let packing = scope.spawn(move || pack_tree(&top, Some(name), BufWriter::new(writer), &|| Ok(())));
         let limits = Limits { bytes: u64::MAX, entries: u64::MAX };
         let unpacked = extract(BufReader::new(reader), root, &Extract::default(), &limits, &|| Ok(()));
         match (packing.join().expect("packing does not panic"), unpacked) {

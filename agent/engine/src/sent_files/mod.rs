@@ -25,6 +25,7 @@ use skep_proto::path::clean_relative;
 pub use self::copy::copy;
 pub use self::deliver::{Delivery, deliver, is_delivered, is_forgotten};
 use self::disk::Disk;
+pub(crate) use self::import::copy_tree;
 pub use self::import::{import, is_imported};
 use self::record::{Record, State};
 pub use self::trees::Trees;

@@ -15,7 +15,9 @@ use skep_proto::model::recovery::replaced_name;
 use skep_proto::model::{Labels, Timestamp};
 
 use super::moves::{read_seal, unless_missing, write_seal};
-use super::{Inner, METADATA, Metadata, VolumeError, Volumes, options, storage, sync, volume_of};
+use super::{
+    CONTENT, Inner, METADATA, Metadata, NewVolume, VolumeError, Volumes, create_dir, options, storage, sync, volume_of,
+};
 
 /// A kind of copies. Each has a directory within `volumes/`, so that a rename works where that is a file system of its
 /// own. No volume's name begins with a dot.
@@ -28,6 +30,25 @@ pub enum Shelf {
 }
 
 impl Volumes {
+    /// Creates a volume with the content of another, to which nothing may write. It exists whole or not at all. Blocks.
+    ///
+    /// # Errors
+    /// [`VolumeError::NotFound`], [`VolumeError::Immovable`], [`VolumeError::Storage`].
+    pub fn create_from(&self, source: &str, new: NewVolume) -> Result<(), VolumeError> {
+        options::check_name(&new.name)?;
+        let (source, tmp) = (self.movable(source)?.mountpoint, self.0.tmp());
+        create_dir(&tmp)?;
+        let copy = || {
+            crate::sent_files::copy_tree(&source, &skep_archive::open_folder(&tmp)?, CONTENT.as_bytes())?;
+            Ok(rustix::fs::syncfs(std::fs::File::open(&tmp)?)?)
+        };
+        let saved = copy()
+            .map_err(|error| storage("copy", &source, error))
+            .and_then(|()| self.0.save(&mut self.0.volumes(), &tmp, new));
+        // The next start of the daemon removes it otherwise.
+        saved.map(drop).inspect_err(|_| drop(remove_tree(&tmp)))
+    }
+
     /// The directory of a copy. It need not exist.
     ///
     /// # Errors

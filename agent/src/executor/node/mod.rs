@@ -18,6 +18,7 @@ mod resources;
 mod restart;
 mod scratch;
 mod sent_files;
+mod takeover;
 mod task_network;
 mod termination;
 mod writers;
@@ -258,7 +259,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn awaited(&self, unit: &TaskUnit) -> Option<Reason> {
-        self.awaited_network(unit).await
+        self.awaited_network(unit).await.or_else(|| self.awaited_predecessor(unit))
     }
 
     fn other_writers(&self, unit: &TaskUnit) -> Vec<super::Writer> {
@@ -267,6 +268,7 @@ impl Executor for NodeExecutor {
 
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         self.check_volumes(unit)?;
+        self.copy_volumes(unit).await?;
         self.connect_at_start(unit).await?;
         let prepared = self.prepared_of(unit)?;
         let _permit = self.starts.acquire().await.map_err(|_| RunError::Stopping)?;

@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use skep_plan::{How, Prune};
 use skep_proto::model::container::Mount;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::mount_source::MountSource;
 use skep_proto::model::service_storage::{RelativeMount, is_spread};
-use skep_proto::model::stack::storage::{MountPoint, Origin, Storage, StorageKind};
+use skep_proto::model::stack::storage::{MountPoint, Origin, SLOT, Storage, StorageKind, successor_volume};
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{NodeId, TaskState};
+use skep_proto::model::{NodeId, ServiceMode, TaskState};
 use skep_proto::reference::Reference;
 
 use super::empty_start::Beside;
@@ -28,6 +30,7 @@ impl<'a> Project<'a> {
     pub(super) fn adopt_storage(&mut self) {
         for (node, container) in self.containers() {
             self.adopt_folders(node, container);
+            self.follow_copied_volumes(node, container);
             let successor = self.successor(container).map(|position| &mut self.members[position]);
             let Some(member) = successor.filter(|member| member.present.is_none()) else { continue };
             // Placement finds a volume by itself only once its node has reported it.
@@ -58,6 +61,31 @@ impl<'a> Project<'a> {
         }
     }
 
+    /// The volume into which the container's node will copy its anonymous one at that target.
+    fn copy_of(&self, node: NodeId, container: &FoundContainer, target: &str) -> Option<String> {
+        let MountSource::Volume(volume, _) = container.written.get(target)? else { return None };
+        let name = successor_volume(self.stack, container.service.as_ref()?, (target, volume))?;
+        let spec = &self.members[self.successor(container)?].spec;
+        let is_copied = spec.mode == (ServiceMode::Replicated { replicas: 1 })
+            && spec.mounts().any(|mount| mount.source.replace(SLOT, "1") == name)
+            && spec.task.placement.allows(&*self.state.node(node).filter(|node| node.supports(Feature::Stacks))?)
+            && !self.copies.contains_key(&name)
+            && self.containers().filter(|(_, other)| other.service == container.service).count() == 1;
+        is_copied.then_some(name)
+    }
+
+    fn follow_copied_volumes(&mut self, node: NodeId, container: &FoundContainer) {
+        for target in container.written.keys() {
+            if let Some((name, member)) = self.copy_of(node, container, target).zip(self.successor(container)) {
+                self.members[member].restrict(&[node].into());
+                self.result.notes.push(format!(
+                    "the volume {name} starts as a copy of {target} of the container {}",
+                    container.name
+                ));
+            }
+        }
+    }
+
     /// By their paths in the project, since services and targets may have other names by now.
     fn adopt_folders(&mut self, node: NodeId, container: &FoundContainer) {
         if container.service.is_none() || container.directory.is_empty() {
@@ -79,9 +107,10 @@ impl<'a> Project<'a> {
     }
 
     /// The members have their final specs.
-    pub(super) fn take_over_containers(&mut self, force: bool) {
+    pub(super) fn take_over_containers(&mut self, How { force, prune }: How, inactive: &BTreeSet<String>) {
+        let prunes = prune == Prune::Labelled;
         // An apply that starts no new writer need not wait for every node.
-        if !self.members.iter().any(|member| self.is_starting(member)) {
+        if !prunes && !self.members.iter().any(|member| self.is_starting(member)) {
             return;
         }
         let ports = BTreeSet::from_iter(
@@ -92,7 +121,7 @@ impl<'a> Project<'a> {
             let successor = self.successor(container);
             let alike = self.members.iter().position(|member| is_alike(member, container));
             if let (Some(member), Some(_)) = (successor.or(alike), &container.service) {
-                self.check_volumes_of(container, member);
+                self.check_volumes_of(node, container, member);
             }
             if !container.is_active {
                 continue;
@@ -104,12 +133,12 @@ impl<'a> Project<'a> {
                 (Some(_), ..) if self.checkout.is_for_run => self.refuse(successor.unwrap_or_default(), format!(
                     "{who} is Compose's: use `docker compose run`, or move the project in with `skep apply` first"
                 )),
-                (Some(_), ..) if successor.is_some() || is_in_the_way => {
+                (Some(key), ..) if successor.is_some() || is_in_the_way || (prunes && !inactive.contains(&format!("{}_{key}", self.stack))) => {
                     self.result.notes.push(format!("{who} is Compose's, and the apply stops it: remove it once the stack runs"));
                     self.result.takeover.0.entry(node).or_default().push(container.clone());
                     self.check_place(node, container);
                 }
-                (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot reach the stack's services by their names")),
+                (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot reach the stack's services by their names; --prune stops what the files lack")),
                 (None, Some(source), Some(member)) if !force => self.refuse(member, format!(
                     "{who} runs the same image on {source}: stop it, or give its project's name with --stack; --force runs both"
                 )),
@@ -141,15 +170,22 @@ impl<'a> Project<'a> {
         })
     }
 
-    /// Compose hands an anonymous volume to the next container. A service has its own.
-    fn check_volumes_of(&mut self, container: &FoundContainer, position: usize) {
+    /// Compose hands an anonymous volume to the next container. A service has its own, which is a copy at best.
+    fn check_volumes_of(&mut self, node: NodeId, container: &FoundContainer, position: usize) {
         for (target, source) in &container.written {
             let member = &self.members[position];
             let (MountSource::Volume(volume, _), None) = (source, &member.present) else { continue };
             let mount = member.spec.mounts().find(|mount| mount.target == *target);
             let Some(new) = mount.and_then(|mount| Storage::of_mount(&member.spec, mount)) else { continue };
             let is_mounted = member.spec.mounts().any(|mount| mount.source == *volume);
-            if !is_mounted && !self.copies.keys().any(|name| new.is_in(name)) {
+            if is_mounted || self.copy_of(node, container, target).is_some() {
+                continue;
+            }
+            let exists = self.copies.keys().any(|name| new.is_in(name));
+            if exists && container.is_running && matches!(new.kind, StorageKind::Anonymous(_)) {
+                let (container, stack) = (container.name.clone(), self.stack.to_owned());
+                self.starts_empty(position, &new.name, Beside::Container { container, stack });
+            } else if !exists {
                 let old = format!("a volume of the container {}", container.name);
                 self.starts_empty(
                     position,

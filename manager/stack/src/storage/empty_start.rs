@@ -44,6 +44,11 @@ pub enum Beside {
     Unnamed,
     /// This path of a node, which the client lacks.
     Folder(String),
+    /// In an anonymous volume that this container has written since an earlier takeover.
+    Container {
+        container: String,
+        stack: String,
+    },
     OtherStack,
     /// What a target has, and how to get it.
     Backups(String),
@@ -89,6 +94,10 @@ impl EmptyStart {
             Beside::Folder(place) => {
                 format!("{name} starts empty, but {place} has content: to keep that, add --import {name}=NODE:/FOLDER")
             }
+            Beside::Container { container, stack } => format!(
+                "{name} is from an earlier apply, and lacks what the container {container} has written since: after `skep \
+                 stack storage rm {stack} {name}` it is copied again"
+            ),
             Beside::OtherStack => format!(
                 "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
                  external volume"

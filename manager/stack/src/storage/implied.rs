@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::stack::storage::SLOT;
+use skep_proto::model::stack::storage::{SLOT, anonymous_volume};
 use skep_proto::path::clean_absolute;
 
 use super::empty_start::{Beside, EmptyStart};
-use super::{Facts, Member, Project, Resolved, slug};
+use super::{Facts, Member, Project, Resolved};
 
 impl Project<'_> {
     /// Gives each slot a named volume in place of an anonymous one, since Compose keeps those when it replaces a
@@ -30,7 +30,7 @@ impl Project<'_> {
                 if mount.kind != MountKind::Volume || !mount.source.is_empty() || !is_due(&mount.target) {
                     continue;
                 }
-                mount.source = format!("{name}-{SLOT}-{}", slug(&clean_absolute(&mount.target)));
+                mount.source = anonymous_volume(&name, &mount.target);
                 mount.volume.get_or_insert_default().labels.insert(STACK_LABEL.to_owned(), self.stack.to_owned());
                 member.storage.anonymous.push(mount.target.clone());
             }

@@ -42,7 +42,7 @@ use skep_plan::{How, Prune, Refusal, Wanted, listed};
 use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
-use skep_proto::model::stack::storage::StackStorage;
+use skep_proto::model::stack::storage::{StackStorage, slug};
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::task::Placement;
 use skep_proto::model::volume::{EMPTY, MOVE};
@@ -98,7 +98,7 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: Ho
         let needs_record = member.record().is_some() || member.storage != ServiceStorage::default();
         member.spec.storage = needs_record.then(|| Box::new(member.storage.clone()));
     }
-    project.take_over_containers(how.force);
+    project.take_over_containers(how, &wanted.directives.inactive);
     project.find_data_left_behind(wanted);
     let services = project.members.into_iter().map(|member| (member.name().to_owned(), member.spec)).collect();
     Resolved { services, ..project.result }
@@ -316,14 +316,6 @@ impl Member {
     fn restrict(&mut self, nodes: &BTreeSet<NodeId>) {
         self.allowed = Some(self.allowed.take().map_or_else(|| nodes.clone(), |allowed| &allowed & nodes));
     }
-}
-
-/// A part of a volume's name that shows a path, and differs for each path.
-fn slug(path: &str) -> String {
-    let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
-    let words = Vec::from_iter(words).join("-");
-    let words = if words.is_empty() { "project" } else { &words[words.len().saturating_sub(32)..] };
-    format!("{}-{}", words.trim_start_matches('-'), &skep_proto::digest::Digest::of(path.as_bytes()).hex()[..8])
 }
 
 /// The rest of `path` after `root`: empty, or `/a/b`.

@@ -211,6 +211,29 @@ impl MountPoint {
     }
 }
 
+/// A part of a volume's name that shows a path, and differs for each path.
+pub fn slug(path: &str) -> String {
+    let words = path.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let words = Vec::from_iter(words).join("-");
+    let words = if words.is_empty() { "project" } else { &words[words.len().saturating_sub(32)..] };
+    format!("{}-{}", words.trim_start_matches('-'), &crate::digest::Digest::of(path.as_bytes()).hex()[..8])
+}
+
+/// The name, with [`SLOT`], that a service's anonymous volume gets.
+pub fn anonymous_volume(service: &str, target: &str) -> String {
+    format!("{service}-{SLOT}-{}", slug(&clean_absolute(target)))
+}
+
+/// The volume that starts as a copy of this one of Compose's container, if it does not exist yet.
+pub fn successor_volume(stack: &str, key: &str, (target, volume): (&str, &str)) -> Option<String> {
+    is_anonymous(volume).then(|| anonymous_volume(&format!("{stack}_{key}"), target).replace(SLOT, "1"))
+}
+
+/// Docker's names of anonymous volumes, which no service can name.
+pub fn is_anonymous(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
 /// The readable part of a name like that of a [`StorageKind::Folder`]: `data-db` of `shop_data-db-1f0c42aa`. Stacks
 /// that were removed under release 0.4.0 have left nothing else.
 pub fn folder_words<'a>(volume: &'a str, stack: &str) -> Option<&'a str> {

@@ -84,3 +84,14 @@ fn a_named_folder_is_imported_once_and_never_over_data() {
     assert_eq!(site.changes, 0);
     assert!(import(&mut site, "w2", "/opt/other").unwrap_err().contains("the stack has ./db already"));
 }
+
+#[test]
+fn an_anonymous_volume_is_copied_on_its_node_unless_an_older_copy_exists() {
+    let site = || beside_container(Some("db"), MountSource::Volume("0a".repeat(32), String::new()));
+    let (mut first, mut second) = (site(), site());
+    first.apply(&["db: volumes: [/db]"], "").unwrap();
+    assert_eq!(first.nodes("db"), [id("w1")]);
+    second.put_volume("w1", &first.spec("db").mounts().next().unwrap().source.replace("{{.Task.Slot}}", "1"));
+    second.facts.surveys.get_mut(&id("w1")).unwrap().containers[0].is_running = true;
+    assert!(second.apply(&["db: volumes: [/db]"], "").unwrap_err().contains("storage rm demo db:/db"));
+}
