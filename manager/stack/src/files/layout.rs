@@ -118,11 +118,16 @@ pub fn files(
     };
     let parts: Vec<SentPart> = [(&String::new(), path)].into_iter().chain(&tree.nested).map(part).collect();
     let on_client = checkout.paths.get(path);
+    // Without any files it does not matter which paths below it are mounted, and a change would replace the tasks.
+    let is_unsent = |parts: &[SentPart]| parts.iter().all(|part| part.listing.is_empty());
     let is_same = |files: &&SentFiles| {
-        on_client.is_none() || files.parts.iter().map(|part| &part.listing).eq(parts.iter().map(|part| &part.listing))
+        on_client.is_none()
+            || (is_unsent(&files.parts) && is_unsent(&parts))
+            || files.parts.iter().map(|part| &part.listing).eq(parts.iter().map(|part| &part.listing))
     };
     let mut files = match present.filter(is_same) {
         Some(same) if on_client.is_none() => same.clone(),
+        Some(same) if is_unsent(&same.parts) && is_unsent(&parts) => same.clone(),
         Some(same) => SentFiles { parts, ..same.clone() },
         None => {
             let (node, original) = checkout.node.zip(on_client.map(|on| on.absolute.clone())).unzip();
