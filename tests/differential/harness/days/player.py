@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Set
 from days import processes
 from days.observe import mark, observe
 from days.project import Project, Slot
-from days.rows import events
+from days.rows import events, of_failure
 from days.steps import NODE_STEPS, Day, after, kind_of
 from days.user import Outcome, User
 from days.verdict import OPTIONAL, REFUSED, Difference, View, compare
@@ -47,12 +47,20 @@ class Player:
                 self.transcript.append(str(outcome))
             if _is_refusal(step, outcome) and self._state() == before:
                 yield Difference(at, REFUSED, str(outcome))
+                # These have changed nothing on Docker either.
+                if kind_of(step) in ("backup", "compose-run"):
+                    continue
+                return
+            if outcome.code and (row := of_failure(step, self.project, outcome.errors)):
+                yield Difference(at, row, str(outcome))
                 return
             found = self._compare(at, step, docker[at], _result(step, outcome))
             yield from found
             faults = {difference.verdict for difference in found if difference.is_fault()}
             if faults - OPTIONAL:
                 self.transcript.append(str(self.user.run(f"$SKEP stack ps --no-trunc {self.slot.name}")))
+                return
+            if any(difference.verdict == "removed-volumes" for difference in found):
                 return
             self.kinds -= faults
 

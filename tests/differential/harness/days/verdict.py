@@ -13,6 +13,7 @@ ESSENTIAL = {"result", "running", "data", "writers"}
 OPTIONAL = {"restarts", "own-files", "names", "container-names", "own-address", "ports", "socket-list"}
 # The rows of the manual's table of differences.
 ROWS = {"moved-containers", "ended-containers", "sent-files", "published-ports", "anonymous-volumes"}
+ROWS |= {"removed-volumes", "compose-down", "unhealthy-updates"}
 # The rows that no day can show.
 OTHER_ROWS = {"reboots", "unhealthy-replicas", "unchanged-services", "network-namespaces", "secrets-in-memory"}
 OTHER_ROWS |= {"file-modes"}
@@ -71,6 +72,8 @@ def _row(key: str, events: Set[str]) -> str | None:
     match key.split():
         case ["data", _, _, source] if source == ANONYMOUS:
             return "anonymous-volumes"
+        case ["data", service, _, "unknown"] if f"removed-volumes {service}" in events:
+            return "removed-volumes"
         case ["restarts" | "own-files", service]:
             return next((row for row in sorted(ROWS) if f"{row} {service}" in events), None)
     return None
