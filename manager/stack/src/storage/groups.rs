@@ -21,6 +21,7 @@ struct Group {
     allowed: Option<BTreeSet<NodeId>>,
     /// The nodes that have its volumes.
     owners: BTreeSet<NodeId>,
+    needs_manager: bool,
 }
 
 impl Group {
@@ -162,6 +163,13 @@ impl Project<'_> {
             group.owners.extend(copies.filter(|nodes| nodes.len() == 1).into_iter().flatten());
             group.ties.push(tie);
         }
+        for group in groups.values_mut() {
+            let mut managers = self.managers_for_socket(&group.members);
+            managers.retain(|node| group.allowed.as_ref().is_none_or(|allowed| allowed.contains(node)));
+            if !managers.is_empty() {
+                (group.allowed, group.needs_manager) = (Some(managers), true);
+            }
+        }
         groups.into_values().collect()
     }
 
@@ -228,6 +236,9 @@ impl Project<'_> {
         let runs = if is_one { "runs" } else { "run together" };
         if group.ties.is_empty() {
             let nodes = self.node_names(group.allowed.as_ref()?);
+            if group.needs_manager {
+                return Some(format!("{names} {runs} only where the socket shows the whole cluster: on {nodes}"));
+            }
             return Some(format!("{names} {runs} only where the {} are: on {nodes}", self.needs(group)));
         }
         let place = node.map_or_else(|| "one node".to_owned(), |node| self.node_names([&node]));

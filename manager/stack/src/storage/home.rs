@@ -1,11 +1,14 @@
 //! The node that stands for a project's one host. New groups go there if they fit; nothing that runs is moved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use skep_backend::state::{GroupFit, ServiceGroup};
 use skep_proto::model::container::Mount;
 use skep_proto::model::node::Allowance;
-use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
+use skep_proto::model::service_storage::is_spread;
+use skep_proto::model::stack::storage::SLOT;
+use skep_proto::model::{Availability, Node, NodeId, ServiceMode, ServiceSpec};
 
 use super::paths::host_paths;
 use super::{Project, Shared, Tie};
@@ -37,6 +40,39 @@ impl Project<'_> {
         ties
     }
 
+    /// The managers to which a group is bound because it mounts the socket: a proxy that a drain has moved to a worker
+    /// would find no site. Neither data nor running tasks leave a worker for that.
+    pub(super) fn managers_for_socket(&self, members: &BTreeSet<usize>) -> BTreeSet<NodeId> {
+        let mut all = members.iter().map(|member| &self.members[*member]);
+        let Some(member) = all.find(|member| has_socket(&member.spec) && !is_spread(&member.spec)) else {
+            return BTreeSet::new();
+        };
+        let suits = |node: &&Arc<Node>| {
+            let is_recorded = member.record().is_some_and(|record| record.nodes.contains(&node.id));
+            node.manager.is_some()
+                && node.grants(Allowance::Socket)
+                && (node.spec.availability == Availability::Active || is_recorded)
+                && self.suits(members, node.id)
+        };
+        let managers = BTreeSet::from_iter(self.nodes.iter().filter(suits).map(|node| node.id));
+        let is_settled_elsewhere = member.present.as_ref().is_some_and(|present| {
+            let is_unbound =
+                !present.spec.task.restarts_in_place && member.record().is_none_or(|own| own.nodes.is_empty());
+            has_socket(&present.spec) && (is_unbound || !self.nodes_of(present).is_subset(&managers))
+        });
+        // Its constraints or the allowances may keep it off the workers already.
+        let may_leave = self.nodes.iter().any(|node| node.manager.is_none() && self.suits(members, node.id));
+        let mut volumes = members
+            .iter()
+            .flat_map(|one| self.members[*one].spec.mounts())
+            .filter_map(|mount| self.copies.get(&mount.source.replace(SLOT, "1")));
+        if may_leave && !is_settled_elsewhere && volumes.all(|nodes| nodes.is_subset(&managers)) {
+            managers
+        } else {
+            BTreeSet::new()
+        }
+    }
+
     /// Gives the groups without a preferred node one. `placed` are the nodes of the stack's other groups.
     pub(super) fn prefer_home(&self, groups: &mut [ServiceGroup], placed: Vec<NodeId>) {
         if groups.iter().all(|group| group.preferred.is_some()) {
@@ -51,7 +87,7 @@ impl Project<'_> {
         let managers = self.nodes.iter().filter(|node| node.manager.is_some());
         let manager = managers.max_by_key(|node| (node.grants(Allowance::Socket), Some(node.id) == of_host));
         for group in groups.iter_mut().filter(|group| group.preferred.is_none()) {
-            if group.services.iter().flat_map(ServiceSpec::mounts).any(Mount::is_docker_socket) {
+            if group.services.iter().any(has_socket) {
                 group.preferred = manager.map(|node| node.id);
             }
         }
@@ -68,6 +104,10 @@ impl Project<'_> {
             group.preferred = if is_of_host(group) { of_host.or(of_stack) } else { of_stack };
         }
     }
+}
+
+fn has_socket(spec: &ServiceSpec) -> bool {
+    spec.mounts().any(Mount::is_docker_socket)
 }
 
 fn is_on_host_network(spec: &ServiceSpec) -> bool {

@@ -590,3 +590,17 @@ fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
     site.apply(&services, "v: ").unwrap();
     assert_eq!(site.changes, 0);
 }
+
+#[test]
+fn the_socket_binds_a_service_to_the_managers_unless_a_worker_has_its_data() {
+    let mut site = Site::new();
+    let membership =
+        skep_proto::model::node::ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() };
+    site.fake.nodes.iter_mut().for_each(|node| node.manager = (node.id == id("m1")).then_some(membership));
+    site.put_volume("w1", "demo_v");
+    let services = ["a: volumes: ['/run/docker.sock:/s']", "b: volumes: ['/run/docker.sock:/s', 'v:/v']"];
+    for changes in [3, 0] {
+        site.apply(&services, "v: ").unwrap();
+        assert_eq!((site.nodes("a"), site.nodes("b"), site.changes), (vec![id("m1")], vec![], changes));
+    }
+}

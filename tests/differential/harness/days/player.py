@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Set
 from days import processes
 from days.observe import mark, observe
 from days.project import Project, Slot
-from days.rows import events, of_failure
+from days.rows import events, of_failure, of_flags
 from days.steps import NODE_STEPS, Day, after, kind_of
 from days.user import Outcome, User
 from days.verdict import OPTIONAL, REFUSED, Difference, View, compare
@@ -54,7 +54,7 @@ class Player:
             if outcome.code and (row := of_failure(step, self.project, outcome.errors)):
                 yield Difference(at, row, str(outcome))
                 return
-            found = self._compare(at, step, docker[at], _result(step, outcome))
+            found = self._compare(at, step, docker[at], outcome)
             yield from found
             faults = {difference.verdict for difference in found if difference.is_fault()}
             if faults - OPTIONAL:
@@ -75,10 +75,12 @@ class Player:
             for process in self.running:
                 mark(process, at + 1)
 
-    def _compare(self, at: int, step: str, docker: View, result: View) -> list[Difference]:
+    def _compare(self, at: int, step: str, docker: View, outcome: Outcome) -> list[Difference]:
+        result, flagged = _result(step, outcome), set(of_flags(outcome.command, self.project))
+
         def differences(view: View) -> list[Difference]:
             found = events(step, self.earlier, self.project, self.running, processes.find(self.slot))
-            return list(compare(at, docker, view | result, self.kinds, set(found)))
+            return list(compare(at, docker, view | result, self.kinds, flagged.union(found)))
 
         def is_settled(view: View) -> bool:
             return not any(each.is_fault() and each.verdict != "result" for each in differences(view))

@@ -13,7 +13,7 @@ ESSENTIAL = {"result", "running", "data", "writers"}
 OPTIONAL = {"restarts", "own-files", "names", "container-names", "own-address", "ports", "socket-list"}
 # The rows of the manual's table of differences.
 ROWS = {"moved-containers", "ended-containers", "sent-files", "published-ports", "anonymous-volumes"}
-ROWS |= {"removed-volumes", "compose-down", "unhealthy-updates"}
+ROWS |= {"removed-volumes", "compose-down", "unhealthy-updates", "worker-sockets"}
 # The rows that no day can show.
 OTHER_ROWS = {"reboots", "unhealthy-replicas", "unchanged-services", "network-namespaces", "secrets-in-memory"}
 OTHER_ROWS |= {"file-modes"}
@@ -74,8 +74,10 @@ def _row(key: str, events: Set[str]) -> str | None:
             return "anonymous-volumes"
         case ["data", service, _, "unknown"] if f"removed-volumes {service}" in events:
             return "removed-volumes"
+        case ["socket-list", service] if f"worker-sockets {service}" in events:
+            return "worker-sockets"
         case ["restarts" | "own-files", service]:
-            return next((row for row in sorted(ROWS) if f"{row} {service}" in events), None)
+            return next((row for row in sorted(ROWS - {"worker-sockets"}) if f"{row} {service}" in events), None)
     return None
 
 
