@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -18,8 +19,11 @@ services:
     ports: ["8080:80"]
     networks: [default, proxy]
     volumes: ["./data:/data"]
+    configs: [script]
     deploy: {placement: {constraints: [node.role==worker]}}
-  proxy: {<<: *idle, volumes: ["/var/run/docker.sock:/docker.sock"], networks: [proxy], environment: [MODE]}
+  proxy: {<<: *idle, volumes: ["/var/run/docker.sock:/docker.sock", "certs:/certs"], networks: [proxy], environment: [MODE]}
+volumes: {certs: }
+configs: {script: {file: script}}
 networks: {proxy: {external: true}}
 "#;
 
@@ -56,7 +60,9 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     lab.docker("m1", "network create proxy").unwrap();
     fs::create_dir(dir.path().join("data")).unwrap();
     fs::write(dir.path().join("data/sent"), "sent").unwrap();
-    skep("service run db cp /data/sent /data/generated");
+    fs::write(dir.path().join("script"), "#!/bin/sh\ncp /data/sent /data/generated").unwrap();
+    fs::set_permissions(dir.path().join("script"), PermissionsExt::from_mode(0o755)).unwrap();
+    skep("service run db /script");
     skep("apply --build");
     assert_eq!(lab.docker("m1", "network ls --filter name=proxy --format {{.Driver}}").unwrap(), "overlay\n");
 
@@ -82,6 +88,11 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     });
 
     lab.docker("m1", "run --rm --network shop_default busybox:test nslookup -type=a shop-db-1.").unwrap();
+    eventually("the worker knows where the volume is", || {
+        let refusal = format!("{:#}", lab.docker("w1", "volume rm shop_certs").unwrap_err());
+        ensure!(refusal.contains("on node m1"), "{refusal}");
+        Ok(())
+    });
     edit_and_reset_a_folder(&lab, dir.path());
 
     fs::write(dir.path().join(".env"), "MODE=new").unwrap();

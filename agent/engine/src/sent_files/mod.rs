@@ -139,7 +139,7 @@ pub fn forget(volume: &Path, path: &str, is_data: bool) -> io::Result<()> {
     for (location, known) in &mut record.state.locations {
         let is_inside = scope.has(location.as_bytes());
         if is_inside {
-            (known.is_data, known.is_withheld) = (is_data, false);
+            (known.is_data, known.is_withheld) = (is_data, is_data);
         }
         if !is_data && (is_inside || is_within(path.as_bytes(), location.as_bytes())) {
             known.services.clear();

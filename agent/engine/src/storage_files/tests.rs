@@ -55,7 +55,7 @@ fn an_upload_that_breaks_off_changes_nothing() {
 
 #[test]
 fn no_link_leads_out_of_the_storage() {
-    let (root, outside, local) = (tree(&[]), tree(&[("key", "secret")]), tree(&[("out/key", "x")]));
+    let (root, outside, local) = (tree(&[]), tree(&[("key", "secret")]), tree(&[("a", ""), ("out/key", "x")]));
     symlink(outside.path(), root.path().join("out")).unwrap();
     symlink(outside.path().join("key"), root.path().join("file")).unwrap();
     let through = Target::new(root.path(), "out/key").unwrap();

@@ -57,6 +57,7 @@ impl Upload {
         };
         if place((&self.stage, name), (&parent, new_name), keeps_owners)? {
             let (into, mut walk) = (below(&parent, new_name)?, Walk::new(&top)?);
+            check_kinds(&top, &into)?;
             while let Some(node) = walk.next_node()? {
                 let (folder, name) = split(walk.path());
                 if name != STAGE && place((&below(&top, folder)?, name), (&below(&into, folder)?, name), keeps_owners)?
@@ -81,6 +82,23 @@ fn below(folder: &Node, path: &[u8]) -> io::Result<Node> {
     Ok(Node::open(folder, path)?)
 }
 
+/// Before the first change.
+fn check_kinds(staged: &Node, into: &Node) -> Result<(), ArchiveError> {
+    let mut walk = Walk::new(staged)?;
+    while let Some(new) = walk.next_node()? {
+        match find(into, walk.path())? {
+            Some(old) if old.is_dir() != new.is_dir() => return Err(other_kind(walk.path())),
+            Some(old) if old.is_dir() => walk.enter(new)?,
+            Some(_) | None => {}
+        }
+    }
+    Ok(())
+}
+
+fn other_kind(path: &[u8]) -> ArchiveError {
+    io::Error::other(format!("{} is a folder on one side only", String::from_utf8_lossy(path))).into()
+}
+
 /// Takes two folders, each with a name in it. Returns whether both are folders, whose content is still to be merged.
 fn place(
     (stage, staged): (&Node, &[u8]),
@@ -89,10 +107,7 @@ fn place(
 ) -> Result<bool, ArchiveError> {
     let (new, owner) = (below(stage, staged)?, |node: &Node| (Some(node.stat().st_uid), Some(node.stat().st_gid)));
     match find(folder, name)? {
-        Some(old) if old.is_dir() != new.is_dir() => {
-            let name = String::from_utf8_lossy(name);
-            Err(io::Error::other(format!("{name} is a folder on one side only")).into())
-        }
+        Some(old) if old.is_dir() != new.is_dir() => Err(other_kind(name)),
         Some(old) if old.is_dir() || [old.kind(), new.kind()] == [FileType::RegularFile; 2] => {
             if !old.is_dir() {
                 overwrite(&old, &new)?;

@@ -4,11 +4,12 @@ use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use http::Method;
 use rustix::fs::FileType;
+use skep_archive::unpack::extract_own;
 use skep_proto::model::stack::files::FileEntry;
 
 use super::container::copy;
 use super::project;
-use crate::client::{Client, encode};
+use crate::client::{Client, encode, whole};
 use crate::output::format::Format;
 use crate::output::human;
 use crate::output::table::Table;
@@ -85,14 +86,23 @@ pub async fn run(action: FilesAction, client: &Client) -> anyhow::Result<()> {
     let route = |end: &str, query: &str| {
         format!("/skep/stacks/{}/storage/{end}?path={}{node}{query}", encode(&stack), encode(path))
     };
+    // A mounted file has another name in its volume.
+    let name = std::path::Path::new(path).file_name().map(|name| name.to_string_lossy().into_owned());
     let result = match &action {
-        Ls { format, .. } => list(client, &route("files", ""), format.as_deref()).await,
+        Ls { format, .. } => list(client, &route("files", ""), name, format.as_deref()).await,
         Get { local, .. } => {
-            let name = std::path::Path::new(path).file_name().map(|name| name.to_string_lossy().into_owned());
-            copy::download(client, &route("archive", ""), name, (local != "-").then_some(local)).await.map(drop)
+            // A container's devices and set-id programs would be root's on this machine.
+            let (route, to) = (route("archive", ""), (local != "-").then_some(local.as_str()));
+            copy::download(client, &route, name, to, |source, dir, options| extract_own(source, dir, options))
+                .await
+                .map(drop)
         }
         Put { local, archive, .. } => {
             let (node, name) = copy::local_source(local, true)?;
+            if path.ends_with('/') && !node.is_dir() {
+                // Otherwise the file would get the name of a folder that is missing.
+                client.open(Method::GET, &route("files", ""), &[], whole("")).await.with_context(|| path.clone())?;
+            }
             let name = if node.is_dir() { "folder".to_owned() } else { name };
             let route = route("archive", &format!("&owners={archive}"));
             client
@@ -122,9 +132,15 @@ fn owner_query(text: &str) -> anyhow::Result<String> {
     query.filter(|query| !query.is_empty()).context(ADVICE)
 }
 
-async fn list(client: &Client, route: &str, format: Option<&str>) -> anyhow::Result<()> {
+async fn list(client: &Client, route: &str, name: Option<String>, format: Option<&str>) -> anyhow::Result<()> {
     let mut table = Table::new(&["MODE", "OWNER", "SIZE", "MODIFIED", "NAME"]);
-    for FileEntry { name, mode, uid, gid, size, modified, target } in client.get::<Vec<_>>(route).await? {
+    let mut entries: Vec<FileEntry> = client.get(route).await?;
+    if let ([file], Some(name)) = (&mut entries[..], name)
+        && file.name != "."
+    {
+        file.name = name;
+    }
+    for FileEntry { name, mode, uid, gid, size, modified, target } in entries {
         let name = match target {
             Some(target) => format!("{name} -> {target}"),
             None if FileType::from_raw_mode(mode as _) == FileType::Directory => format!("{name}/"),

@@ -28,7 +28,13 @@ pub fn locate(
     name: &FileName,
     operation: FileOperation,
 ) -> Result<(NodeId, FileCall), StackError> {
-    let entries = known(state, stack)?.entries;
+    let mut entries = known(state, stack)?.entries;
+    // The volume of one replica goes by its own name.
+    let first = name.path.split('/').next().unwrap_or_default();
+    if let Some(all) = entries.iter_mut().find(|one| matches!(one.kind, StorageKind::Anonymous(_)) && one.is_in(first))
+    {
+        (all.name, all.kind) = (first.to_owned(), StorageKind::Volume(first.to_owned()));
+    }
     let Some((storage, path)) = find(&entries, &name.path) else {
         let text = format!("it is in no storage of the stack {stack}: `skep stack storage ls {stack}` lists that");
         return Err(StackError::NotFound(text));
@@ -50,7 +56,10 @@ pub fn locate(
         }
         [(node, _)] => Err(refused(format!("its node {} is down", node.description.hostname))),
         [] if hosts.is_empty() => Err(refused("no node has it: it is created when a service starts on it".into())),
-        _ => Err(refused(format!("it is on {hosts}: name a node with one copy (--node)"))),
+        [(_, one @ FileRoot::Volume(volume)), (_, other), ..] if one != other => {
+            Err(refused(format!("each replica has its own: name its volume, such as {volume}")))
+        }
+        _ => Err(refused(format!("it is on {hosts}: name one of these with --node"))),
     }
 }
 

@@ -33,12 +33,12 @@ pub fn extract_own(source: impl Read, root: &Path, options: &Extract) -> Result<
         let existing = rustix::fs::lstat(&path).ok().map(|found| FileType::from_raw_mode(found.st_mode));
         check_kind(existing, entry.kind == Kind::Directory, &parts, options)?;
         let failed = |error: io::Error| ArchiveError::Entry { path: shown(&entry.path), reason: error.to_string() };
-        if existing.is_some_and(|kind| kind != FileType::Directory) {
+        if existing.is_some() && matches!(entry.kind, Kind::Symlink | Kind::HardLink) {
             fs::remove_file(&path).map_err(failed)?;
         }
         match &entry.kind {
             Kind::Directory => fs::create_dir_all(&path).map(|()| directories.push((path, entry.clone()))),
-            Kind::File | Kind::Sparse(_) => write_file(&path, &entry, &mut archive),
+            Kind::File | Kind::Sparse(_) => replace_file(&path, &entry, &mut archive),
             Kind::Symlink => symlink(OsStr::from_bytes(&entry.link), &path),
             Kind::HardLink => fs::hard_link(place(root, &link)?, &path),
             Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => Ok(()),
@@ -64,6 +64,13 @@ fn place(root: &Path, parts: &[&[u8]]) -> Result<PathBuf, ArchiveError> {
         }
     }
     Ok(path)
+}
+
+/// An archive that breaks off leaves the earlier file.
+fn replace_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
+    let partial = path.with_file_name(format!(".skep-partial-{}", std::process::id()));
+    let replaced = write_file(&partial, entry, content).and_then(|()| fs::rename(&partial, path));
+    replaced.inspect_err(|_| drop(fs::remove_file(&partial)))
 }
 
 fn write_file(path: &Path, entry: &Entry, content: &mut impl Read) -> io::Result<()> {
@@ -96,6 +103,20 @@ mod tests {
         let mut archive = Vec::new();
         pack_tree(&Node::of_user(path).unwrap(), Some(name.as_bytes()), &mut archive, &|| Ok(())).unwrap();
         archive
+    }
+
+    #[test]
+    fn a_file_is_replaced_whole_and_without_its_set_id_bits() {
+        let [from, to] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [source, copy] = [&from, &to].map(|dir| dir.path().join("file"));
+        fs::write(&source, [1; 100_000]).unwrap();
+        fs::set_permissions(&source, Permissions::from_mode(0o4755)).unwrap();
+        fs::write(&copy, "old").unwrap();
+        let archive = packed(&source, "file");
+        assert!(extract_own(&archive[..50_000], to.path(), &Extract::default()).is_err());
+        assert_eq!((fs::read(&copy).unwrap(), fs::read_dir(&to).unwrap().count()), (b"old".to_vec(), 1));
+        extract_own(&archive[..], to.path(), &Extract::default()).unwrap();
+        assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o7777, 0o755);
     }
 
     #[test]

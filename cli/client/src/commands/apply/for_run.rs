@@ -41,7 +41,8 @@ pub async fn prepare(client: &Client, key: &str) -> anyhow::Result<()> {
     files.leave_alone(present);
     files.checkout.iter_mut().for_each(|checkout| checkout.is_for_run = true);
     eprintln!("skep: applying {name} without replicas, and what it depends on");
-    let applied = build_and_apply(&command, client, (files, command.inputs.names().join(", ")), last).await;
+    let applied =
+        build_and_apply(&command, client, (files, format!("service run {key}, without replicas")), last).await;
     applied.with_context(|| format!("`skep apply --service {key}` has the flags that this may need"))
 }
 

@@ -93,7 +93,8 @@ async fn from_container(
         Side::Local(to) => Some(to.as_str()),
         Side::Stream | Side::Container { .. } => None,
     };
-    download(client, &archive_path(container, &path), name, to).await
+    download(client, &archive_path(container, &path), name, to, |source, dir, options| extract(source, dir, options))
+        .await
 }
 
 /// Unpacks the archive of a route, or without `to` prints it. `name` replaces that of a file.
@@ -102,6 +103,7 @@ pub async fn download(
     route: &str,
     name: Option<String>,
     to: Option<&str>,
+    extract: fn(&mut dyn Read, &Path, &Extract) -> Result<(), archive::ArchiveError>,
 ) -> anyhow::Result<Option<u64>> {
     // Before the daemon reads anything.
     let destination = to.map(local_destination).transpose()?;
