@@ -60,7 +60,7 @@ class Player:
             if faults - OPTIONAL:
                 self.transcript.append(str(self.user.run(f"$SKEP stack ps --no-trunc {self.slot.name}")))
                 return
-            if any(difference.verdict == "removed-volumes" for difference in found):
+            if any(difference.ends_day() for difference in found):
                 return
             self.kinds -= faults
 

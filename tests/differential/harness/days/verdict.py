@@ -31,6 +31,10 @@ class Difference:
     def is_fault(self) -> bool:
         return self.verdict not in ROWS | {REFUSED}
 
+    def ends_day(self) -> bool:
+        """Whether the two sides have other services or mounts from now on."""
+        return self.verdict == "removed-volumes" or self.text.startswith("running ")
+
 
 def compare(step: int, docker: View, skep: View, kinds: Set[str], events: Set[str]) -> Iterator[Difference]:
     """`events` are the step's kind, and "ROW SERVICE" for each row that the step makes apply to a service.
@@ -74,6 +78,8 @@ def _row(key: str, events: Set[str]) -> str | None:
             return "anonymous-volumes"
         case ["data", service, _, "unknown"] if f"removed-volumes {service}" in events:
             return "removed-volumes"
+        case ["running", service] if {"drain", f"ended-containers {service}"} <= events:
+            return "ended-containers"
         case ["socket-list", service] if f"worker-sockets {service}" in events:
             return "worker-sockets"
         case ["restarts" | "own-files", service]:
