@@ -220,3 +220,12 @@ fn gpus_become_cdi_devices() {
         assert!(read(&file(keys), &fake::options()).is_err(), "{keys}");
     }
 }
+
+#[test]
+fn a_rollback_starts_what_was_stopped() {
+    let first = wanted("services: {a: {image: x, restart: always}}");
+    let mut observed = applied(&first, Observed { can_restart_in_place: true, ..Observed::default() });
+    observed.stopped.insert("demo_a".into());
+    let back = Wanted { is_return: true, checkout: None, ..first };
+    assert_eq!(written(&plan(&back, &observed, PRUNE))["TaskTemplate"]["ForceUpdate"], 1);
+}

@@ -89,10 +89,18 @@ impl Directives {
 impl Plan {
     /// Starts services again that were stopped or have failed for good, as `docker compose up` does.
     pub(super) fn start_stopped(&mut self, wanted: &Wanted, observed: &Observed) {
-        let is_of_compose = |name: &&String| wanted.checkout.as_ref().is_some_and(|of| of.services.contains_key(*name));
-        for name in observed.stopped.iter().filter(is_of_compose) {
+        let is_of_compose = |name: &String| wanted.checkout.as_ref().is_some_and(|of| of.services.contains_key(name));
+        for name in &observed.stopped {
             let Some(seen) = observed.services.get(name) else { continue };
             let is_it = |step: &Step| matches!(step, Step::ChangeService { name: changed, .. } if changed == name);
+            // A rollback restores the services that it changes by its own rules.
+            let is_left_by_rollback = wanted.is_return
+                && wanted.services.contains_key(name)
+                && seen.spec.task.restarts_in_place
+                && !self.steps.iter().any(is_it);
+            if !is_of_compose(name) && !is_left_by_rollback {
+                continue;
+            }
             let at = self.steps.iter().position(is_it).unwrap_or_else(|| {
                 let (name, id, version, spec) = (name.clone(), seen.id.clone(), seen.version, seen.spec.clone());
                 self.steps.push(Step::ChangeService { name, id, version, spec, fields: Vec::new() });

@@ -42,7 +42,7 @@ def of_failure(step: str, project: Project, errors: str) -> str | None:
         return "compose-down"
     for service in project.files.services.values():
         has_storage = any(mode == "rw" for _, mode in service.mounts.values())
-        is_undone = f"_{service.name}: the update failed and was rolled back (task: unhealthy" in errors
+        is_undone = f"_{service.name}: the update " in errors and "unhealthy container" in errors
         if is_undone and "slow-start" in service.traits and not has_storage:
             return "unhealthy-updates"
     return None
