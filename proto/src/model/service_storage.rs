@@ -107,7 +107,12 @@ impl ServiceSpec {
         let has_target = |target: &str| self.mounts().any(|mount| mount.target == target && is_same(mount));
         storage.volumes.retain(|source| self.mounts().any(|mount| mount.source == *source));
         storage.anonymous.retain(|target| has_target(target));
-        storage.relative.retain(|mount| has_target(&mount.target));
+        // One volume has all paths of a tree, and copies have no source at all.
+        let has_other_name = |now: &RelativeMount| {
+            own.relative_at(&now.target).is_some_and(|own| own.path != now.path)
+                && !self.mounts().any(|mount| mount.target == now.target && present.mounts().any(|old| old == mount))
+        };
+        storage.relative.retain(|mount| has_target(&mount.target) && !has_other_name(mount));
         storage.relative.extend(own.relative);
         storage.relative.sort_by(|a, b| a.target.cmp(&b.target));
         storage.relative.dedup_by(|a, b| a.target == b.target);
@@ -246,6 +251,19 @@ mod tests {
             order: None,
             storage: Some(Box::new(ServiceStorage { volumes, relative, ..ServiceStorage::default() })),
         }
+    }
+
+    #[test]
+    fn a_return_to_another_path_in_the_same_volume_is_recorded_as_that_path() {
+        let at = |rest: &str| {
+            let mut spec = spec("shop_db", Some(SentFiles::default()));
+            spec.task.containers[0].mounts[0].volume.as_mut().unwrap().subpath = format!("content{rest}");
+            spec.storage.as_mut().unwrap().relative[0].path = format!("./db{rest}");
+            spec
+        };
+        let mut previous = at("");
+        previous.inherit_storage(&at("/inner"), Rewrite::Deploy);
+        assert_eq!(previous, at(""));
     }
 
     #[test]
