@@ -1,3 +1,4 @@
+mod home;
 mod moving_in;
 
 use std::collections::BTreeMap;
@@ -547,60 +548,9 @@ fn a_volume_of_an_image_that_could_not_be_read_is_not_dropped_without_consent() 
 }
 
 #[test]
-fn new_data_and_the_hosts_network_go_where_the_stack_has_data() {
-    let mut site = Site::new();
-    site.put_path("w1", "/srv/a", FoundPath::default());
-    let services = [
-        "a: volumes: ['/srv/a:/a']",
-        "b: volumes: ['/srv/b:/b']",
-        "c: network_mode: host",
-        "db: volumes: ['v:/v']",
-        "web: init: true",
-    ];
-    for _ in 0..2 {
-        site.apply(&services, "v: ").unwrap();
-        assert_eq!(["a", "b", "c"].map(|key| site.nodes(key)), [[id("w1")]; 3].map(Vec::from));
-        assert_eq!(
-            ["db", "web"].map(|key| site.spec(key).storage.as_ref().map(|own| own.home)),
-            [Some(Some(id("w1"))), None]
-        );
-    }
-    assert_eq!(site.changes, 0);
-}
-
-#[test]
 fn a_volume_that_no_node_has_reported_yet_is_data_too() {
     let mut site = Site::new();
     site.apply(&["db: volumes: ['a:/db']"], "a: ").unwrap();
     site.start("db", "w2");
     assert!(site.apply(&["pg: volumes: ['b:/db']"], "b: ").unwrap_err().starts_with("/db was a and is now b"));
-}
-
-#[test]
-fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
-    let (mut site, services) = (Site::new(), ["a: gpus: all, volumes: ['v:/v']", "b: volumes: ['v:/v']"]);
-    for node in &mut site.fake.nodes {
-        node.spec.annotations.labels.insert(skep_proto::labels::ALLOW_LABEL.into(), "device".into());
-    }
-    assert!(site.apply(&services, "v: ").unwrap_err().starts_with("no node has the device nvidia.com/gpu=all"));
-    site.facts.surveys.get_mut(&id("w2")).unwrap().devices.insert("nvidia.com/gpu=all".into());
-    site.apply(&services, "v: ").unwrap();
-    assert_eq!((site.nodes("a"), site.nodes("b")), (vec![id("w2")], vec![id("w2")]));
-    site.facts.surveys.remove(&id("w2"));
-    site.apply(&services, "v: ").unwrap();
-    assert_eq!(site.changes, 0);
-}
-
-#[test]
-fn the_socket_binds_a_service_to_the_managers_unless_a_worker_has_its_data() {
-    let mut site = Site::new();
-    let membership =
-        skep_proto::model::node::ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() };
-    site.fake.nodes.iter_mut().for_each(|node| node.manager = (node.id == id("m1")).then_some(membership));
-    site.put_volume("w1", "demo_v");
-    let services = ["a: volumes: ['/run/docker.sock:/s']", "b: volumes: ['/run/docker.sock:/s', 'v:/v']"];
-    for changes in [3, 0] {
-        site.apply(&services, "v: ").unwrap();
-        assert_eq!((site.nodes("a"), site.nodes("b"), site.changes), (vec![id("m1")], vec![], changes));
-    }
 }
