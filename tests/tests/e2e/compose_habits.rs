@@ -87,7 +87,9 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
         Ok(())
     });
 
-    lab.docker("m1", "run --rm --network shop_default busybox:test nslookup -type=a shop-db-1.").unwrap();
+    eventually("a plain container finds the restarted one by its name", || {
+        lab.docker("m1", "run --rm --network shop_default busybox:test nslookup -type=a shop-db-1.").map(drop)
+    });
     eventually("the worker knows where the volume is", || {
         let refusal = format!("{:#}", lab.docker("w1", "volume rm shop_certs").unwrap_err());
         ensure!(refusal.contains("on node m1"), "{refusal}");

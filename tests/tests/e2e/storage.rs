@@ -69,16 +69,18 @@ fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
     assert!(apply(&lab, &external, "1").unwrap_err().contains("external volume \"medai\" not found"));
     let labels = "-l com.docker.compose.project=shop -l com.docker.compose.service=web";
     let flags = "--name shop-web-1 --restart always --stop-signal KILL -v shop_media:/data";
-    lab.docker("m1", &format!("run -d {labels} {flags} busybox:test sleep 9999")).unwrap();
-    let of_compose =
-        || lab.docker("m1", "inspect -f {{.State.Status}},{{.HostConfig.RestartPolicy.Name}} shop-web-1").unwrap();
+    // After the takeover its name means the task.
+    let id = lab.docker("m1", &format!("run -d {labels} {flags} busybox:test sleep 9999")).unwrap();
+    let of_compose = || {
+        lab.docker("m1", &["inspect", "-f", "{{.State.Status}},{{.HostConfig.RestartPolicy.Name}}", id.trim()]).unwrap()
+    };
     let broken = "{name: shop, services: {web: {image: 'busybox:test', command: 'false', restart: 'no'}}}";
     let verdict = apply(&lab, broken, "1").unwrap_err();
     assert!(verdict.contains("handed back to Compose: shop-web-1"), "{verdict}");
     assert_eq!(of_compose().trim(), "running,always");
     let plan = apply(&lab, COMPOSE, "1").unwrap();
     assert_eq!((of_compose().trim(), &*node_of(&lab, "web")), ("exited,unless-stopped", "m1"), "{plan}");
-    let refusal = lab.docker("m1", "start shop-web-1").unwrap_err().to_string();
+    let refusal = lab.docker("m1", &["start", id.trim()]).unwrap_err().to_string();
     assert!(refusal.contains("would write to the volume shop_media beside the task"), "{refusal}");
     lab.docker("m1", "rm shop-web-1").unwrap();
     assert!(plan.contains("shop_archive runs on node w2, also when it is drained"), "{plan}");
