@@ -29,17 +29,16 @@ use std::time::Duration;
 use anyhow::Context;
 use config::{Config, Flags};
 use node::NodeServices;
-use skep_io::task::{boxed, erase};
-
 use rustix::fs::FlockOperation;
 use skep_backend::Swarm;
 use skep_dashboard::{Dashboard, Services};
 use skep_docker::{self as docker, Host, HttpEngines};
-use skep_kubernetes as kubernetes;
+use skep_io::task::{boxed, erase};
 use skep_observe::notify;
 use skep_observe::observer::Observer;
 use skep_operations::Backend;
 use skep_proto::model::ContainerId;
+use skep_proto::model::node::Departure;
 use swarm::NodeSwarm;
 use swarm::host::Settings;
 use tokio::signal::unix::{SignalKind, signal};
@@ -49,6 +48,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::SubscriberBuilder;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
+
+use skep_kubernetes as kubernetes;
 
 /// How long open API requests may take when the daemon stops.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
@@ -149,8 +150,10 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
     let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
     let takeovers = skep_stack::finish_takeovers(of_tokens.clone(), stop.clone());
+    let protection =
+        skep_stack::protection::Keeper::new(of_tokens.clone(), config.root.join("recovery")).run(stop.clone());
     servers.spawn(erase(async move {
-        tokio::join!(following, takeovers);
+        tokio::join!(following, takeovers, protection);
         Ok(())
     }));
     let addresses = (swarm.clone(), stop.clone());
@@ -176,11 +179,13 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     wait_for_signal().await?;
     if shutdown::is_machine_going_down().await {
         tracing::info!("the machine shuts down: its tasks move to other nodes, and its containers stop");
+        swarm.announce(Departure::Shutdown).await;
         // Each may take the whole timeout, and the unit must allow for both.
         swarm.hand_over(config.shutdown_timeout).await;
         services.containers().stop_all(config.shutdown_timeout).await;
     } else {
         tracing::info!("the daemon stops; containers continue");
+        swarm.announce(Departure::Restart).await;
     }
     stop.cancel();
     swarm.stop().await;

@@ -174,6 +174,7 @@ impl NodeServices {
             volume_epochs: Default::default(),
             volume_labels: self.volume_labels(),
             gateway_error: String::new(),
+            departure: None,
             listeners: Vec::new(),
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// Default upper limit of a container's stop timeout: systemd waits 90 seconds for the daemon (`TimeoutStopSec=` of its unit).
+/// Default upper limit of a container's stop timeout. `TimeoutStopSec=` of the daemon's unit allows for it.
 pub const MAX_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// For an answer of systemd.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -44,8 +44,7 @@ impl Drop for Cancel {
     }
 }
 
-/// Makes `_data` in each directory a durable copy of the volume of that name. With `keep_state`, a later call for the
-/// same directory reads only files that have changed.
+/// Makes `_data` in each directory a durable copy of the volume of that name.
 ///
 /// # Errors
 /// [`CaptureError`].
@@ -53,24 +52,30 @@ pub fn copy(
     runner: &Runner,
     volumes: &[(String, PathBuf)],
     capture: Capture,
-    keep_state: bool,
     progress: &Progress,
 ) -> Result<(), CaptureError> {
     let mut copies = Vec::new();
     for (name, dir) in volumes {
         copies.push(LocalCopy::open(&runner.volumes.movable(name)?.mountpoint, dir, progress)?);
     }
-    let mut pass = |kind| copies.iter_mut().try_for_each(|copy| copy.pass(kind, progress).map(drop));
-    let began = Instant::now();
-    pass(Pass::Live)?;
+    catch_up(&mut copies, progress)?;
     if !capture.is_live {
-        if began.elapsed() > LONG_PASS {
-            pass(Pass::Live)?;
-        }
         let names: Vec<String> = volumes.iter().map(|(name, _)| name.clone()).collect();
-        while_frozen(runner, &names, capture.max_pause, || pass(Pass::Last))?;
+        while_frozen(runner, &names, capture.max_pause, || {
+            copies.iter_mut().try_for_each(|copy| copy.pass(Pass::Last, progress).map(drop))
+        })?;
     }
-    Ok(copies.into_iter().try_for_each(|copy| copy.close(keep_state, progress))?)
+    Ok(copies.into_iter().try_for_each(|copy| copy.close(false, progress))?)
+}
+
+pub fn catch_up(copies: &mut [LocalCopy], progress: &Progress) -> Result<(), skep_mirror::Error> {
+    let mut pass = || copies.iter_mut().try_for_each(|copy| copy.pass(Pass::Live, progress).map(drop));
+    let began = Instant::now();
+    pass()?;
+    if began.elapsed() > LONG_PASS {
+        pass()?;
+    }
+    Ok(())
 }
 
 /// Runs `work` while no container writes to these volumes. Returns the length of the pause.

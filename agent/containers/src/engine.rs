@@ -336,11 +336,18 @@ impl Engine for NodeEngine {
     }
 
     async fn fetch_image(&self, request: FetchImage) -> Result<(), EngineError> {
-        let FetchImage { reference, image } = request;
+        let FetchImage { reference, image, stack } = request;
         let fetched = self.runner.images.fetch_offered(&*self.inner.peers, &reference, image).await;
         fetched.map_err(errors::image)?;
+        if stack.is_some() {
+            self.runner.images.mark_used(vec![reference.clone()], stack).await.map_err(errors::image)?;
+        }
         self.publish_image("pull", &reference);
         Ok(())
+    }
+
+    async fn import_blobs(&self, reference: &str, manifest: &str, folder: &std::path::Path) -> Result<(), EngineError> {
+        self.runner.images.import_blobs(reference, manifest, folder).await.map_err(errors::image)
     }
 
     async fn image_blob(&self, digest: &str, offset: u64) -> Result<Archive, EngineError> {

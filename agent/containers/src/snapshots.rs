@@ -40,7 +40,7 @@ fn create(
     let drafts = volumes.iter().map(|volume| runner.volumes.draft_snapshot(volume, name));
     let drafts = drafts.collect::<Result<Vec<_>, _>>()?;
     let copies: Vec<_> = volumes.into_iter().zip(drafts.iter().map(|draft| draft.dir.clone())).collect();
-    capture::copy(runner, &copies, how, false, progress)?;
+    capture::copy(runner, &copies, how, progress)?;
     let save = |((volume, _), draft): (&(String, _), _)| runner.volumes.save_snapshot(draft, volume, name);
     Ok(copies.iter().zip(&drafts).map(save).collect::<Result<_, _>>()?)
 }

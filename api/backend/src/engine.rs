@@ -10,7 +10,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use ipnet::IpNet;
-use skep_proto::model::Timestamp;
 use skep_proto::model::cgroup::ContainerUpdate;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::doctor::{Question, Report};
@@ -29,7 +28,7 @@ use skep_proto::model::stats::Measured;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::transfer::MoveProgress;
-use skep_proto::model::{ContainerId, Labels, Network};
+use skep_proto::model::{ContainerId, Labels, Network, Timestamp};
 
 use super::BoxDuplex;
 use super::build::Builder;
@@ -306,6 +305,15 @@ pub trait Engine: Send + Sync + 'static {
     /// Fetches an image from other nodes, which a manager offers.
     async fn fetch_image(&self, _request: FetchImage) -> Result<(), EngineError> {
         Err(EngineError::Unsupported("fetching images from other nodes".into()))
+    }
+    /// Installs an image from a folder that has its manifest and its other blobs under their digests.
+    async fn import_blobs(
+        &self,
+        _reference: &str,
+        _manifest: &str,
+        _folder: &std::path::Path,
+    ) -> Result<(), EngineError> {
+        Err(EngineError::Unsupported("restoring images".into()))
     }
     /// Reads a blob of an image from `offset` on, for another node.
     async fn image_blob(&self, _digest: &str, _offset: u64) -> Result<Archive, EngineError> {

@@ -11,6 +11,7 @@ pub mod control;
 pub mod counters;
 pub mod engine;
 pub mod events;
+pub mod exposure;
 pub mod gateway;
 pub mod image_transfer;
 pub mod layers;

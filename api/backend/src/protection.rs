@@ -1,13 +1,15 @@
 //! Backups, standbys and restores: what managers do for clients, and what they need from their daemon for it.
 
+use std::path::PathBuf;
+
 use async_trait::async_trait;
 use skep_proto::model::backup::{
-    BackupList, BackupRequest, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
+    BackupHistory, BackupList, BackupRequest, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
 };
-use skep_proto::model::protection::Capture;
-use skep_proto::model::recovery::RecoveryRequest;
+use skep_proto::model::protection::{Capture, Protection};
+use skep_proto::model::recovery::{Origin, RecoveryRequest};
 use skep_proto::model::repository::{Backup, Catalog, Confidential, Removal, Retention};
-use skep_proto::model::{Labels, NodeId};
+use skep_proto::model::{Labels, NodeId, SecretSpec, Timestamp};
 
 use crate::ControlError;
 
@@ -35,6 +37,62 @@ pub trait Protect: Send + Sync {
     async fn recover_volume(&self, name: &str, request: RecoveryRequest) -> Result<(), ControlError>;
     /// Where a volume is, and what a snapshot of it must include. `node` may be empty.
     async fn locate_volume(&self, name: &str, node: &str) -> Result<LocatedVolumes, ControlError>;
+    fn points(&self) -> &dyn PointWork;
+}
+
+/// What the leader needs to make and to restore [recovery points](skep_proto::model::stack::points).
+#[async_trait]
+pub trait PointWork: Send + Sync {
+    /// The term in which this manager leads.
+    fn term_led(&self) -> Option<u64>;
+    fn repositories(&self) -> &dyn Repositories;
+    fn access(&self, target: &str, repository: &str) -> Result<RepositoryAccess, ControlError>;
+    /// When a schedule is due next. The error says why it is invalid.
+    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, String>;
+    /// With its content.
+    fn secret(&self, name: &str) -> Option<SecretSpec>;
+    /// Has the nodes save the parts, and returns the sequence of their backups. The records get the results.
+    async fn save_parts(&self, run: &PointRun) -> Result<u64, ControlError>;
+    /// Has a node fetch a part beside its present data. Can be repeated.
+    async fn fetch_part(&self, part: &PartRestore) -> Result<(), ControlError>;
+    /// Has the nodes put all these fetched parts in place, or none. Can be repeated.
+    async fn replace_parts(&self, names: &[String]) -> Result<(), ControlError>;
+    /// Keeps the record of a volume from showing a backup that is gone.
+    async fn forget_backup(&self, id: &str) -> Result<(), ControlError>;
+    /// Ends the saving and the fetching of a stack's parts.
+    async fn cancel_parts(&self, stack: &str) -> Result<(), ControlError>;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PointRun {
+    pub stack: String,
+    pub target: String,
+    pub volumes: Vec<String>,
+    /// Paths, each with its node.
+    pub folders: Vec<(String, NodeId)>,
+    /// The names of the records whose data is read while it changes.
+    pub live: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartRestore {
+    pub stack: String,
+    /// Of the record.
+    pub name: String,
+    /// The path of the node; `None` for a volume.
+    pub folder: Option<String>,
+    pub origin: Origin,
+    pub node: NodeId,
+    pub node_is_off: bool,
+    /// From `skep volume set`, for a record that has none.
+    pub settings: Labels,
+}
+
+/// What a manager saves itself.
+pub enum Content {
+    /// It never touches the disk.
+    Secret(Vec<u8>),
+    Folder(PathBuf),
 }
 
 /// Volumes that tasks use together.
@@ -54,14 +112,18 @@ pub trait Repositories: Send + Sync + 'static {
     async fn list(&self, repository: &RepositoryAccess, latest: &str) -> Result<Catalog, String>;
     /// Makes a backup, removes those of its [lineage](Backup::lineage) that are not to be kept, and reads it back. The
     /// inner result is that of the removal.
-    async fn save_state(
+    /// `backup` has its sequence, time, lineage and labels.
+    async fn store(
         &self,
         repository: &RepositoryAccess,
-        state: Vec<u8>,
-        sequence: u64,
-        lineage: &str,
+        content: Content,
+        backup: Backup,
         keep: Retention,
     ) -> Result<(Backup, Result<(), String>), String>;
+    /// Returns a [`Content::Secret`].
+    async fn read(&self, repository: &RepositoryAccess, id: &str) -> Result<Vec<u8>, String>;
+    /// Creates `into` from a [`Content::Folder`].
+    async fn fetch(&self, repository: &RepositoryAccess, id: &str, into: PathBuf) -> Result<(), String>;
     async fn remove(&self, repository: &RepositoryAccess, removal: Removal) -> Result<(), String>;
     /// Reads all backups.
     async fn verify(&self, repository: &RepositoryAccess) -> Result<(), String>;

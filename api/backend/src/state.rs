@@ -6,10 +6,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
-use skep_proto::model::document::Unreadable;
+use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::feature::Feature;
+use skep_proto::model::image_transfer::LocalImages;
 use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::points::Points;
+use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
@@ -107,6 +110,27 @@ pub trait ClusterState: Send + Sync + 'static {
         self.document(&Stack::path(name)).map_or_else(|| Ok(Stack::new(name)), |stored| stored.read())
     }
 
+    /// See [`Policy::in_force`].
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    fn policy(&self, stack: &str) -> Result<Option<Policy>, Unreadable> {
+        Policy::in_force(
+            self.document(&Stack::path(stack)).as_deref(),
+            self.document(&Policy::default_path()).as_deref(),
+        )
+    }
+    /// # Errors
+    /// [`Unreadable`].
+    fn points(&self, stack: &str) -> Result<Points, Unreadable> {
+        self.document(&Points::path(stack)).map_or_else(|| Ok(Points::default()), |stored| stored.read())
+    }
+    /// # Errors
+    /// [`Unreadable`].
+    fn local_images(&self) -> Result<LocalImages, Unreadable> {
+        self.document(&Kind::Images.path("", LocalImages::NAME))
+            .map_or_else(|| Ok(LocalImages::default()), |stored| stored.read())
+    }
     /// Whether whichever manager leads has the feature.
     fn managers_support(&self, feature: Feature) -> bool {
         self.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))

@@ -72,6 +72,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::logins::routes())
         .merge(routes::history::routes())
         .merge(routes::sent_files::routes())
+        .merge(routes::stack_protection::routes())
         .merge(routes::stack_storage::routes())
         .merge(routes::stack_files::routes())
         .merge(routes::tasks::routes())

@@ -60,7 +60,7 @@ impl Backend {
         }
         let offers = control.offer_image(reference, &targets.keys().copied().collect::<Vec<_>>()).await?;
         let deliveries = targets.into_iter().zip(offers).map(|((id, node), image)| {
-            let (this, request) = (self.clone(), FetchImage { reference: reference.to_owned(), image });
+            let (this, request) = (self.clone(), FetchImage { reference: reference.to_owned(), image, stack: None });
             async move {
                 let result = match this.node() == Some(id) {
                     true => this.engine.fetch_image(request).await.map_err(|error| error.to_string()),

@@ -22,6 +22,7 @@ use skep_manager::raft::keys::UnlockKey;
 use skep_manager::rpc::detour::{Detours, KnownManager};
 use skep_manager::rpc::inlet::Inlet;
 use skep_manager::{Manager, NewCluster, Ways};
+use skep_proto::model::node::Departure;
 use skep_proto::model::{NodeDescription, NodeId, NodeRole};
 use skep_volumes::moves::Mover;
 use skep_volumes::node::lease::LeaseClient;
@@ -58,6 +59,7 @@ pub struct Member {
     role: Arc<ManagerRole>,
     agent: std::sync::Mutex<Option<Agent>>,
     session: watch::Receiver<SessionStatus>,
+    describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
     parts: std::sync::Mutex<JoinSet<()>>,
 }
@@ -125,7 +127,14 @@ impl Member {
         parts.spawn(erase(announce_trust(connector.live().clone(), describe.clone(), stop.clone())));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
         let inlet = role.inlet();
-        let membership = Membership { live, session: session.clone(), describe, data_path, inlet, stop: stop.clone() };
+        let membership = Membership {
+            live,
+            session: session.clone(),
+            describe: describe.clone(),
+            data_path,
+            inlet,
+            stop: stop.clone(),
+        };
         Arc::clone(host).accompany(membership, &mut parts);
         parts.spawn(erase(renew(connector, disk, session.clone(), stop.clone())));
         let mut member = Self {
@@ -135,6 +144,7 @@ impl Member {
             role,
             agent: std::sync::Mutex::new(Some(agent)),
             session,
+            describe,
             stop,
             parts: std::sync::Mutex::new(parts),
         };
@@ -248,13 +258,23 @@ impl Member {
         self.stop().await;
     }
 
+    pub async fn announce(&self, departure: Departure, managers: &Managers) {
+        let has_session = self.session.borrow().manager.is_some();
+        if self.has_others() && (has_session || departure == Departure::Shutdown) {
+            super::departure::announce(departure, &self.describe, managers).await;
+        }
+    }
+
+    fn has_others(&self) -> bool {
+        self.manager().is_none_or(|manager| manager.counts().is_none_or(|counts| counts.nodes > 1))
+    }
+
     /// Reports to the managers that this node shuts down, and stops its tasks once other nodes had time to replace
     /// them.
     pub async fn hand_over(&self, longest_grace: Duration) {
         let agent = self.agent.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
         let Some(agent) = agent else { return };
-        let has_others = self.manager().is_none_or(|manager| manager.counts().is_none_or(|counts| counts.nodes > 1));
-        agent.hand_over(if has_others { HANDOVER_TIME } else { Duration::ZERO }).await;
+        agent.hand_over(if self.has_others() { HANDOVER_TIME } else { Duration::ZERO }).await;
         agent.suspend(longest_grace).await;
     }
 

@@ -5,6 +5,7 @@
 mod address_change;
 mod address_watch;
 pub mod addresses;
+mod departure;
 pub mod host;
 mod manager_role;
 mod member;
@@ -27,21 +28,19 @@ use rand::SeedableRng;
 use rustix::fs::RenameFlags;
 use rustls::ServerConfig;
 use saved::SavedMembership;
+use skep_agent::managers::{ManagerAccess, Managers};
 use skep_backend::control::{ControlError, ControlPlane, InitRequest, JoinRequest, LocalState, Swarm, SwarmStatus};
 use skep_identity::{Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal};
 use skep_manager::lock::{self, Guard};
 use skep_manager::raft::keys::{KeyError, UnlockKey};
 use skep_manager::{Manager, NewCluster, ca, control};
 use skep_network::config::ENCRYPTED_PORT;
-use skep_proto::model::Clock;
-use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::node::{Departure, ManagerMembership};
 use skep_proto::model::{
-    Annotations, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,
+    Annotations, Clock, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,
 };
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio_util::sync::CancellationToken;
-
-use skep_agent::managers::{ManagerAccess, Managers};
 
 /// Until a new manager is a voter.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -172,6 +171,13 @@ impl NodeSwarm {
         let _held = self.transition.lock().await;
         if let Some(member) = self.member.load_full() {
             member.hand_over(longest_grace).await;
+        }
+    }
+
+    /// Reports a planned stop, and waits until the managers have done what it needs.
+    pub async fn announce(&self, departure: Departure) {
+        if let Some(member) = self.member.load_full() {
+            member.announce(departure, &self.managers).await;
         }
     }
 

@@ -5,6 +5,7 @@ mod backups;
 mod deletions;
 mod dependencies;
 mod documents;
+pub(crate) mod exposure;
 mod failure;
 mod gateway;
 mod health;
@@ -30,14 +31,15 @@ pub(crate) use nodes::no_leader;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::model::ServiceId;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Code, Finding, Object, Subject};
-
-use crate::overview::{NodeOverview, Overview, ServiceOverview};
+use skep_proto::model::{ClusterVolume, ServiceId};
 use skep_proto::quantity::{count, number};
 
+use crate::overview::{NodeOverview, Overview, ServiceOverview};
+
 pub use dependencies::waits_for;
+pub use exposure::cost_of_loss;
 pub use failure::{end_of, is_stuck};
 pub use nodes::find_managers;
 
@@ -61,6 +63,8 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(split::find(overview));
     found.extend(backups::of_state(overview));
     found.extend(protection::find(overview));
+    found.extend(exposure::find(overview));
+    found.extend(overview.exposures.iter().flat_map(|exposure| backups::of_stack(overview, exposure)));
     for record in &overview.volumes {
         found.extend(standbys::find(overview, record));
         found.extend(backups::of_volume(overview, record));
@@ -72,6 +76,14 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
 /// `topic` distinguishes the problems that a volume can have at the same time.
 fn about_volume(code: Code, name: &str, topic: &str) -> Finding {
     Finding { topic: volume_topic(name, topic), ..Finding::new(code, Object::Volume(name.to_owned())) }
+}
+
+/// The volumes of a protected stack share their standbys and failovers, so the first one has the findings of all.
+fn speaks_for_stack(overview: &Overview, record: &ClusterVolume) -> bool {
+    let first = |stack| {
+        overview.volumes.iter().find(|other| other.owner == record.owner && other.gathered_with() == Some(stack))
+    };
+    record.gathered_with().and_then(first).is_none_or(|first| first.id == record.id)
 }
 
 fn volume_topic(name: &str, topic: &str) -> String {
@@ -107,7 +119,10 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let are = |n: usize| if n == 1 { "is" } else { "are" };
     let has_leader = overview.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));
     let needs = if failing == 1 { "needs" } else { "need" };
-    let is_about_data = |f: &Finding| matches!(f.object, Object::Volume(_) | Object::ManagerState);
+    let is_about_data = |f: &Finding| {
+        matches!(f.object, Object::Volume(_) | Object::ManagerState)
+            || matches!(f.code, Code::BackupFailed | Code::BackupOverdue | Code::BackupVerificationFailed)
+    };
     let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
     let has_bad_route =
         found.iter().any(|finding| matches!(finding.code, Code::RouteClosed | Code::IngressGuardIgnored));

@@ -10,8 +10,10 @@ pub mod testing;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use skep_backend::control::ManagerStatus;
+use skep_backend::exposure::Exposure;
+use skep_backend::state::{ClusterState, TaskCounts};
 use skep_proto::labels::SCHEDULE_LABEL;
-pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::{BackupTarget, Place, StateBackups, restored_path};
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
 use skep_proto::model::document::Kind;
@@ -26,8 +28,7 @@ use skep_proto::model::{
 };
 use skep_proto::reference::without_digest;
 
-use skep_backend::control::ManagerStatus;
-use skep_backend::state::{ClusterState, TaskCounts};
+pub use skep_proto::labels::STACK_LABEL;
 
 pub use documents::DocumentChecks;
 pub use slots::{Slot, is_live, place_of};
@@ -94,6 +95,10 @@ pub struct Overview {
     pub networks: Vec<Arc<Network>>,
     /// The records of the current copies, by name.
     pub volumes: Vec<Arc<ClusterVolume>>,
+    /// By the name of the stack.
+    pub exposures: Vec<Exposure>,
+    /// The stacks whose last restore has failed, each with the time and the error.
+    pub failed_restores: Vec<(String, Timestamp, String)>,
     pub state_backups: Option<StateBackups>,
     /// By name, with the node of a folder.
     pub backup_targets: BTreeMap<String, Option<NodeId>>,
@@ -291,6 +296,8 @@ impl Overview {
             services,
             networks,
             volumes,
+            exposures: Exposure::of_all(state),
+            failed_restores: crate::findings::exposure::failed_restores(state),
             state_backups,
             failing_certificates,
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),

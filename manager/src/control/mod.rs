@@ -17,6 +17,7 @@ mod ingress;
 mod latest;
 mod networks;
 mod nodes;
+mod points;
 mod protection;
 mod reachability;
 mod readings;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_backend::control::ControlError;
-use skep_backend::protection::{LocatedVolumes, Protect};
+use skep_backend::protection::{LocatedVolumes, PointWork, Protect};
 use skep_identity::recovery::RecoveryPassword;
+use skep_proto::model::Labels;
 use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,
     SavedBackup, StateBackupRequest, repository_of,
@@ -14,7 +15,6 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::{Confidential, Removal};
-use skep_proto::model::{ClusterVolume, Labels};
 
 use super::volumes::refused;
 use super::{Control, lookup, nodes};
@@ -93,20 +93,11 @@ impl Protect for Control {
             return Err(to_control_error(ProtectionError::Busy(record.name().to_owned())));
         }
         let access = repository(&state, volume, target)?;
+        self.check_not_part(&access, id).await?;
         let all_nodes_lock = state.nodes().values().all(|node| node.supports(Feature::CheckedBackups));
         let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume), all_nodes_lock };
         self.parts.repositories.remove(&access, removal).await.map_err(ControlError::FailedPrecondition)?;
-        // The record must not show a backup that is gone.
-        self.change_latest(|state| {
-            let is_last = |history: &BackupHistory| history.last.as_ref().is_some_and(|last| last.id == id);
-            let records = state.volumes_named(volume.unwrap_or_default());
-            let record = records.iter().find(|record| record.backups.as_ref().is_some_and(is_last));
-            Ok(record.map(|record| {
-                let backups = record.backups.clone().map(|history| BackupHistory { last: None, ..history });
-                Change::update(&ClusterVolume { backups, ..(**record).clone() })
-            }))
-        })
-        .await
+        self.forget_backup(id).await
     }
 
     async fn set_volume(&self, name: &str, settings: Labels) -> Result<(), ControlError> {
@@ -125,6 +116,10 @@ impl Protect for Control {
             recovery::request(state, name, &request, node.as_deref(), &mut env)
         })
         .await
+    }
+
+    fn points(&self) -> &dyn PointWork {
+        self
     }
 
     async fn locate_volume(&self, name: &str, node: &str) -> Result<LocatedVolumes, ControlError> {

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use skep_backend::control::ControlError;
+use skep_backend::protection::Content;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{STATE_REPOSITORY, SavedBackup, StateBackupRequest, StateBackups};
+use skep_proto::model::repository::Backup;
 use skep_proto::text::clip;
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +83,8 @@ impl Control {
         let (bytes, repositories, mut saved) = (self.backup().await?, &self.parts.repositories, None);
         let run = async {
             let access = targets::access(&state, target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
-            let (backup, forgotten) = repositories.save_state(&access, bytes, sequence, &lineage, keep).await?;
+            let backup = Backup { sequence, at: (self.parts.clock)(), lineage, ..Backup::default() };
+            let (backup, forgotten) = repositories.store(&access, Content::Secret(bytes), backup, keep).await?;
             let backup = SavedBackup::of(backup, target);
             saved = Some(backup.clone());
             forgotten.map(|()| backup)
@@ -90,7 +93,7 @@ impl Control {
         if target == usual {
             self.change_state_backups(|_, settings| {
                 let (history, error) = (&mut settings.history, result.as_ref().err().map(String::as_str));
-                backups::conclude(history, saved.clone(), error, requested, (self.parts.clock)());
+                history.conclude(saved.clone(), error, requested, (self.parts.clock)());
                 history.decided_at =
                     history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clock)() });
                 Ok(())
@@ -103,8 +106,7 @@ impl Control {
     /// Reads the whole repository if that is due, and records the result.
     async fn verify_state(&self) -> Result<(), ControlError> {
         let (state, clock) = (self.read().await?, &self.parts.clock);
-        let is_due =
-            |settings: &&StateBackups| backups::next_verification(&settings.history).is_some_and(|at| at <= clock());
+        let is_due = |settings: &&StateBackups| settings.history.next_verification().is_some_and(|at| at <= clock());
         let Some(StateBackups { target, .. }) = settings(&state).filter(is_due) else { return Ok(()) };
         let access = targets::access(&state, target, STATE_REPOSITORY).map_err(to_control_error)?;
         let damage = self.parts.repositories.verify(&access).await.err().unwrap_or_default();

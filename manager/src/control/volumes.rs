@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use skep_backend::control::ControlError;
 use skep_backend::stack_storage::other_owners;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_wire::volumes::volumes_server::{Volumes, VolumesServer};
-use skep_wire::volumes::{LeaseResponse, Names, OwnersResponse, RemovedResponse};
+use skep_wire::volumes::{DepartRequest, DepartResponse, LeaseResponse, Names, OwnersResponse, RemovedResponse};
 use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};
 use super::{Control, nodes};
+use crate::placement::departure;
 use crate::store::{Change, Group, State};
 use crate::volumes::moves::request::MoveError;
+use crate::volumes::protection::last_round;
 use crate::volumes::{choice, moves};
 
 /// How long a request waits for a node to report a volume.
@@ -113,6 +116,18 @@ impl Volumes for VolumeService {
             true => Ok(Response::new(LeaseResponse {})),
             false => Err(Status::failed_precondition("the volume is failing over, or is on another node")),
         }
+    }
+
+    async fn depart(&self, request: Request<DepartRequest>) -> Result<Response<DepartResponse>, Status> {
+        let (state, node) = (self.0.parts.store.view(), caller(&request)?);
+        if !state.supports(Feature::StackProtection) {
+            return Err(Status::failed_precondition("a manager runs an earlier release"));
+        }
+        let node = state.nodes().get(node).ok_or_else(|| Status::not_found("the cluster does not know this node"))?;
+        let volumes =
+            state.volumes().values().filter(|record| record.owner == node.id && last_round::is_pending(&state, record));
+        let pending = volumes.map(|record| record.name().to_owned()).chain(departure::pending(&state, node)).collect();
+        Ok(Response::new(DepartResponse { is_recorded: node.description.departure.is_some(), pending }))
     }
 
     async fn removed(&self, request: Request<Names>) -> Result<Response<RemovedResponse>, Status> {

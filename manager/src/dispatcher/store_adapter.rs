@@ -269,6 +269,9 @@ impl ClusterStore for StoreAdapter {
             if !state.supports(Feature::Stacks) {
                 changed.description.listeners.clear();
             }
+            if !state.supports(Feature::StackProtection) {
+                changed.description.departure = None;
+            }
             if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }

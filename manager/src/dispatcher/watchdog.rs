@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use skep_proto::model::node::Departure;
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -242,6 +243,11 @@ impl Serving {
                 if !is_alive(&node) {
                     let answers = silence.still_answers(node.id, reach, census, now + heartbeat);
                     return (!answers).then_some((node, Verdict::Lost { host_answers: false }));
+                }
+                if node.description.departure == Some(Departure::Restart)
+                    && silence.awaits_restart(node.id, reach, now, now + heartbeat)
+                {
+                    return Some((node, Verdict::Doubtful));
                 }
                 let verdict = silence.judge(node.id, reach, census, now, grace);
                 if verdict == (Verdict::Lost { host_answers: true }) {

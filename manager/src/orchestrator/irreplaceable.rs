@@ -4,7 +4,8 @@
 //! the first task is stopped; when the node returns, the standby is removed and nothing was interrupted. Every running
 //! task of a lost node takes this way, because only the scheduler knows which of them get the room that is left.
 //!
-//! A task on a lost node whose host still answers probably serves. It is stopped only when its standby runs.
+//! A task on a lost node whose host still answers probably serves. It is stopped only when its standby runs, and so is
+//! one whose node shuts down.
 
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use super::restart::Decision;
 use super::slot::{self, Slot};
 use super::{Creation, Input, MustMove, Start, desire, must_move, remove};
 use crate::placement::budget::{self, Kept};
+use crate::placement::departure::is_handed_over;
 use crate::placement::eviction;
 use crate::placement::location::{Location, Locator, Query};
 use crate::reconcile::{Env, Plan};
@@ -64,9 +66,15 @@ impl<'a> Holds<'a> {
         let standby = slot.newest_live().filter(|(newest, next)| is_standby(self.input, *newest, next));
         // Otherwise it is the next task of an update.
         let is_same_spec = standby.is_some_and(|(_, next)| next.spec_version == row.spec_version);
-        let end = match (must_move(state, row).filter(|_| !self.kept.contains_key(&row.id)), standby) {
+        let departs = is_handed_over(state, handle, row);
+        let why = if self.kept.contains_key(&row.id) {
+            None
+        } else {
+            must_move(state, row).or(departs.then_some(MustMove::Lost))
+        };
+        let end = match (why, standby) {
             (Some(why), _) if !self.can_replace(slot, row, why, number, now) => return Hold::Keep(handle),
-            (Some(_), Some((standby, next))) if self.may_overlap(slot, row) => {
+            (Some(_), Some((standby, next))) if self.may_overlap(slot, row, departs) => {
                 let start = desire(standby, next, TaskState::Running).filter(|_| !self.input.waits);
                 return start.map_or(Hold::Keep(handle), Hold::End);
             }
@@ -84,9 +92,9 @@ impl<'a> Holds<'a> {
     }
 
     /// Whether the task is on a host that answers, and another one of its slot may run beside it.
-    fn may_overlap(&self, slot: &Slot<'_>, row: &TaskRow) -> bool {
+    fn may_overlap(&self, slot: &Slot<'_>, row: &TaskRow, departs: bool) -> bool {
         let Input { state, service, .. } = *self.input;
-        row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| node.host_answers())
+        row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| departs || node.host_answers())
             && service.canary.is_none()
             && Order::of(&service.spec).members.is_none()
             && self.input.order(slot, UpdateOrder::StartFirst) == UpdateOrder::StartFirst
@@ -96,7 +104,9 @@ impl<'a> Holds<'a> {
     fn can_replace(&mut self, slot: &Slot<'_>, row: &TaskRow, why: MustMove, number: u32, now: Timestamp) -> bool {
         let Input { state, reference, service, .. } = *self.input;
         if why == MustMove::Lost {
-            let is_placed = |other: &TaskRow| other.node.is_some() && must_move(state, other) != Some(MustMove::Lost);
+            let is_placed = |other: &TaskRow| {
+                other.node.is_some() && other.node != row.node && must_move(state, other) != Some(MustMove::Lost)
+            };
             return slot.tasks().any(|(_, other)| other.is_live() && is_placed(other));
         }
         if eviction::has_only_host(state, service, row) {

@@ -211,7 +211,9 @@ impl Cache {
             let (at, node) = (handle as usize, state.nodes().at(handle).map(|node| &**node));
             self.known[at] = node.and_then(|node| state.nodes().reference(node.id));
             self.present.set(handle, node.is_some());
-            let is_ready = |n: &Node| n.state == NodeState::Ready && n.spec.availability == Availability::Active;
+            let is_ready = |n: &Node| {
+                n.state == NodeState::Ready && n.spec.availability == Availability::Active && !n.is_shutting_down()
+            };
             self.ready.set(handle, node.is_some_and(is_ready));
             let is_full = node.and_then(|n| n.description.health.as_ref()).is_some_and(|health| health.disk_full);
             self.has_disk_space.set(handle, !is_full);

@@ -46,7 +46,10 @@ impl TaskVolume {
             NodeState::Ready => node.description.lacks_volume(&self.name),
             NodeState::Unknown => false,
         });
-        is_lost && !record.is_busy() && owner.is_some_and(|node| node.description.is_volume_empty(&self.name))
+        is_lost
+            && !record.is_leased
+            && !record.is_busy()
+            && owner.is_some_and(|node| node.description.is_volume_empty(&self.name))
     }
 }
 

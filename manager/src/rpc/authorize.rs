@@ -62,6 +62,7 @@ pub const RULES: &[(&str, Access)] = &[
     ("/skep.session.Detours/Carry", Access::Node),
     ("/skep.session.Dispatcher/Session", Access::Node),
     ("/skep.session.Streams/Attach", Access::Node),
+    ("/skep.volumes.Volumes/Depart", Access::Node),
     ("/skep.volumes.Volumes/Lease", Access::Node),
     ("/skep.volumes.Volumes/Needed", Access::Node),
     ("/skep.volumes.Volumes/Owners", Access::Node),

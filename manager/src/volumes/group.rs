@@ -9,13 +9,12 @@ use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
 
 use super::moves::request::MoveError;
-use crate::placement::budget;
 use crate::placement::filter::allows_staying;
 use crate::placement::targets::Targets;
-use crate::placement::{location, mounts};
+use crate::placement::{budget, location, mounts};
 use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
-/// The volumes of a task, the tasks of those volumes, and so on, on one node.
+/// The volumes of a task, the tasks of those volumes, and so on, on one node. A protected stack joins all its own.
 pub(super) struct VolumeGroup<'a> {
     pub state: &'a State,
     /// At least one.
@@ -77,9 +76,18 @@ impl User<'_> {
 impl<'a> VolumeGroup<'a> {
     pub fn of(state: &'a State, first: &'a ClusterVolume) -> Self {
         let (mut records, mut known) = (vec![first], BTreeSet::from([first.name().to_owned()]));
-        let mut next = 0;
+        let (mut next, mut stacks) = (0, BTreeSet::new());
         while let Some(record) = records.get(next).copied() {
             next += 1;
+            if let Some(stack) = record.gathered_with()
+                && stacks.insert(stack)
+            {
+                let others = state
+                    .volumes()
+                    .values()
+                    .filter(|other| other.owner == first.owner && other.gathered_with() == Some(stack));
+                records.extend(others.filter(|other| known.insert(other.name().to_owned())).map(|other| &**other));
+            }
             let names = users(state, record).flat_map(|user| Vec::from_iter(user.volumes()));
             let new = names.filter(|name| known.insert(name.clone()));
             records.extend(new.filter_map(|name| state.volume_on(&name, first.owner)).map(|record| &**record));
@@ -170,6 +178,9 @@ impl<'a> VolumeGroup<'a> {
     pub fn check_source(&self) -> Result<(), MoveError> {
         for record in &self.records {
             let volume = record.name().to_owned();
+            if record.folder.is_some() {
+                return Err(MoveError::Unknown(volume));
+            }
             location::owner(self.state, record)
                 .map_err(|why| MoveError::Lost { volume: volume.clone(), why: why.to_string() })?;
         }
@@ -252,7 +263,7 @@ impl<'a> VolumeGroup<'a> {
 pub(super) fn hand_over(state: &State, record: &mut ClusterVolume, to: NodeId, epoch: u64) {
     record.path = ClusterVolume::path(record.name(), to);
     record.owner_name = state.nodes().get(to).map(|node| node.description.hostname.clone()).unwrap_or_default();
-    (record.owner, record.epoch, record.may_be_empty) = (to, epoch, false);
+    (record.owner, record.epoch, record.may_be_empty) = (to, epoch, record.folder.is_some());
     record.standbys.retain(|standby| standby.node != to);
     record.standbys.iter_mut().for_each(|standby| standby.epoch = 0);
 }

@@ -34,7 +34,7 @@ pub fn is_sent(record: &ClusterVolume) -> bool {
 /// By name. A node is sent nothing about a volume that has never been moved, chosen or copied.
 fn roles(state: &State, node: NodeId) -> Vec<AssignedVolume> {
     let mut all: BTreeMap<&str, AssignedVolume> = BTreeMap::new();
-    for record in state.volumes().values().filter(|record| record.epoch > 0) {
+    for record in state.volumes().values().filter(|record| record.epoch > 0 && record.folder.is_none()) {
         // Where replicas have a record each, owning a copy comes before cleaning up after another.
         let new = of_record(state, record, node);
         let first = new.filter(|new| all.get(record.name()).is_none_or(|known| new.role < known.role));
@@ -57,6 +57,11 @@ fn of_record(state: &State, record: &ClusterVolume, node: NodeId) -> Option<Assi
         Some(moving) if moving.to == node => {
             let images = VolumeGroup { state, records: vec![record] }.images();
             Some(AssignedVolume { images, ..with_peer(VolumeRole::Receive, record.owner)? })
+        }
+        None if record.owner == node
+            && record.recovery.as_ref().is_some_and(|recovery| recovery.last_round.is_some()) =>
+        {
+            Some(plain(VolumeRole::Seal, record.epoch))
         }
         None if record.owner == node => Some(plain(VolumeRole::Own, record.epoch)),
         Some(_) | None => {

@@ -117,6 +117,8 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         recovery_failure: None,
         has_own_labels: false,
         failover: None,
+        inherited: None,
+        folder: None,
     }
 }
 

@@ -15,15 +15,15 @@ use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::StackChange;
+use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::{FileKind, NetworkSpec, ServiceSpec, Timestamp};
 use skep_wire::convert::{WireForm, encode};
 
-use crate::StackError;
 use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
 use crate::record::{Object, Spec, Target, digest};
 use crate::release::begin::{self, NewRelease};
 use crate::revisions::{self, History, Revision};
-use crate::{observe, one_offs};
+use crate::{StackError, observe, one_offs};
 
 /// Services in one apply: their names must fit into its record.
 const MAX_SERVICES: usize = 10_000;
@@ -60,6 +60,7 @@ pub fn check(request: &Request) -> Result<(), StackError> {
     if !is_stack_name(name) {
         return invalid(format!("{name:?} is not a valid name of a stack"));
     }
+    request.wanted.directives.protection.iter().try_for_each(Policy::check).map_err(StackError::Invalid)?;
     if services.len() > MAX_SERVICES {
         let count = services.len();
         return invalid(format!("the files have {count} services, the limit is {MAX_SERVICES}: apply them in parts"));
@@ -98,6 +99,8 @@ pub fn decide(
     plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
     crate::writers::check(&mut plan, request, state);
     remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
+    remarks.change.protection.clone_from(&wanted.directives.protection);
+    plan.notes.extend(crate::protection::note(wanted, &remarks.change, state)?);
     one_offs::complete(&mut plan, wanted, &observed, state);
     let warnings = crate::admission::check(&mut plan, request, state);
     let mut answer =

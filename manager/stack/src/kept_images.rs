@@ -17,12 +17,20 @@ use crate::{Request, Revision};
 
 /// The images of all revisions of all stacks. One that cannot be read cannot be returned to either.
 pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
+    with_stacks(state).into_keys().collect()
+}
+
+/// The same, each with one of its stacks.
+pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
     let configs = state.configs();
     let labels = configs.iter().map(|config| &config.spec.annotations.labels);
     let stacks =
         labels.filter(|labels| labels.contains_key(REVISION_LABEL)).filter_map(|labels| labels.get(STACK_LABEL));
     let histories = BTreeSet::from_iter(stacks).into_iter().filter_map(|stack| History::of(state, stack).ok());
-    histories.flat_map(|history| history.revisions).flat_map(|revision| of_stack(&revision.pinned())).collect()
+    histories
+        .flat_map(|history| history.revisions)
+        .flat_map(|revision| of_stack(&revision.pinned()).into_iter().zip(std::iter::repeat(revision.wanted.name)))
+        .collect()
 }
 
 pub fn of_stack(wanted: &Wanted) -> BTreeSet<String> {

@@ -25,6 +25,7 @@ mod order;
 mod pins;
 mod planner;
 mod pods;
+pub mod protection;
 mod pulls;
 mod record;
 pub mod release;
@@ -42,6 +43,7 @@ mod variable_tests;
 mod writers;
 
 use skep_backend::ControlError;
+use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
 
 pub use limit::StackLimit;
@@ -79,4 +81,10 @@ pub enum StackError {
     EarlierManagers(Vec<String>),
     #[error(transparent)]
     Control(#[from] ControlError),
+}
+
+impl From<Unreadable> for StackError {
+    fn from(error: Unreadable) -> Self {
+        Self::Invalid(error.to_string())
+    }
 }

@@ -77,6 +77,7 @@ impl Request {
             last_revision: last.map_or(0, |last| last.number),
             credentials: credentials.collect(),
             needs_version_11: needs_version_11(stack),
+            needs_version_16: stack.parts.directives.protection.as_ref().is_some_and(|policy| policy.is_on),
             ..Self::default()
         }
     }

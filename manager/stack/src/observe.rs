@@ -222,7 +222,7 @@ impl File {
         (self.kind == FileKind::Config).then_some(&self.data.0)
     }
 
-    fn has(&self, content: &FileContent, state: &dyn ClusterState) -> bool {
+    pub fn has(&self, content: &FileContent, state: &dyn ClusterState) -> bool {
         let data = content.data.0.as_slice();
         self.template == content.template_driver
             && self.content().map_or_else(|| state.has_secret_content(self.id, data), |own| own == data)

@@ -23,7 +23,6 @@ use skep_proto::model::stack::release::Release;
 use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision, Remarks};
-use crate::files;
 use crate::pins::OpenImages;
 use crate::record::{Apply, Object, Record, Stage, Target};
 use crate::release::begin::NewRelease;
@@ -32,8 +31,8 @@ use crate::revisions::{self, History};
 use crate::storage::Resolver;
 use crate::unattended::Shortfall;
 use crate::{
-    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, kept_images,
-    networks, observe,
+    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, files,
+    kept_images, networks, observe,
 };
 
 /// Services whose images are looked up at a time.
@@ -81,8 +80,20 @@ impl Stacks {
     ///
     /// # Cancel safety
     /// The apply is stored as a whole or not at all.
-    #[boxed]
     pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
+        let stack = &request.wanted.name;
+        if !request.dry_run && self.control.state().points(stack).is_ok_and(|points| points.is_restoring()) {
+            return Err(ControlError::FailedPrecondition(format!(
+                "the stack {stack} is being restored; nothing was changed: apply afterwards"
+            ))
+            .into());
+        }
+        self.apply_now(request).await
+    }
+
+    /// The same during a restore.
+    #[boxed]
+    pub(crate) async fn apply_now(&self, request: Request) -> Result<Answer, StackError> {
         let (stack, limit) = (request.wanted.name.clone(), self.limit.clone());
         let (mut request, open, sealed) = self
             .compute(move |state| {

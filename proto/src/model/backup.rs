@@ -7,6 +7,7 @@ use super::protection::{Capture, Hooks};
 use super::repository::{Backup, Bucket, Catalog, Confidential, DamagedBackup, RepositoryKey, Retention};
 use super::transfer::{MoveFailure, MoveProgress, TransferPeer};
 use super::{Labels, NodeId, Timestamp};
+use crate::text::clip;
 
 /// The repository of the managers' state, below a target.
 pub const STATE_REPOSITORY: &str = "cluster";
@@ -48,7 +49,7 @@ pub struct StateBackups {
     pub history: BackupHistory,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupHistory {
     /// Scheduled times up to this one have had their run.
     pub decided_at: Timestamp,
@@ -92,6 +93,22 @@ pub struct BackupRun {
     /// `None` for a backup.
     pub verification: Option<Verification>,
     pub hooks: Vec<Hooks>,
+    /// For volumes on several nodes. This and the following fields are stored since cluster version 16.
+    pub moment: Option<Moment>,
+    /// Whose recovery point the backups are parts of.
+    pub stack: Option<String>,
+    /// The parts that are read while they change, after the others were captured.
+    pub live: Vec<String>,
+}
+
+/// How several nodes capture one moment: none thaws its containers before all have frozen theirs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Moment {
+    /// Until each has run its hooks and copied what it can, which it reports as `CaughtUp`.
+    Preparing,
+    /// Until each has reported `Fenced`.
+    Freezing,
+    Thawing,
 }
 
 /// Checks the structure of all backups, and reads one part of their data.
@@ -121,6 +138,7 @@ pub struct BackupOrder {
     pub verification: Option<Verification>,
     pub hooks: Vec<Hooks>,
     pub capture: Capture,
+    pub moment: Option<Moment>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,6 +150,10 @@ pub struct OrderedBackup {
     pub lineage: String,
     /// Those for its protection, which a restored volume gets again.
     pub labels: Labels,
+    /// The path of the node that is saved; `None` for a volume.
+    pub folder: Option<String>,
+    /// See [`BackupRun::live`].
+    pub is_live: bool,
 }
 
 /// A target that this node serves to others.
@@ -235,6 +257,24 @@ pub struct BackupStatus {
 }
 
 impl BackupHistory {
+    /// Records the end of a backup. It may have failed after it had saved the data.
+    pub fn conclude(&mut self, saved: Option<SavedBackup>, error: Option<&str>, requested: bool, now: Timestamp) {
+        if self.last.is_none() && saved.is_some() {
+            self.verified_at = now;
+        }
+        self.last = saved.or(self.last.take());
+        let attempts =
+            self.failure.as_ref().map_or(0, |failure| failure.attempts).saturating_add(u32::from(!requested));
+        self.failure =
+            error.map(|error| MoveFailure { reason: clip(error).into(), at: now, to: None, attempts, requested });
+    }
+
+    /// A damaged repository is read again the next day, since the target may only have been away.
+    pub fn next_verification(&self) -> Option<Timestamp> {
+        const DAY: std::time::Duration = std::time::Duration::from_secs(24 * 3600);
+        self.last.is_some().then(|| self.verified_at.after(if self.damage.is_empty() { 7 * DAY } else { DAY }))
+    }
+
     /// Earlier releases have only recorded that of the last backup.
     pub fn usual_target(&self) -> Option<&str> {
         Some(&*self.target).filter(|target| !target.is_empty()).or(self.last.as_ref().map(|last| &*last.target))

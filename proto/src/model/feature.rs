@@ -61,6 +61,8 @@ pub enum Feature {
     Stacks,
     /// Nodes [restart containers in place](super::TaskSpec::restarts_in_place).
     RestartsInPlace,
+    /// [Protection](super::stack::policy) and recovery points of stacks; nodes announce their planned stops.
+    StackProtection,
 }
 
 impl Feature {
@@ -82,7 +84,7 @@ impl Feature {
             Self::Lineages | Self::LargeDocuments => 13,
             Self::ObjectLifeCycle => 14,
             Self::AppliedPods | Self::Repositories | Self::RouteFilters => 15,
-            Self::CheckedBackups | Self::Stacks | Self::RestartsInPlace => 16,
+            Self::CheckedBackups | Self::Stacks | Self::RestartsInPlace | Self::StackProtection => 16,
         }
     }
 

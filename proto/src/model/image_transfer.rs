@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::document::{Kind, Stored};
+
 use super::engine::PullProgress;
 
 /// What a node asks the managers to learn whether a stack uses any image of a repository.
@@ -75,6 +77,36 @@ pub struct FetchImage {
     /// The image's name on the node.
     pub reference: String,
     pub image: OfferedImage,
+    /// The stack for which the node keeps a second copy, so that it removes the image when no revision names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack: Option<String>,
+}
+
+/// The images of services and kept revisions that no registry has. A copy from another node looks like a pulled image,
+/// so only this record knows them once their first node is lost.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct LocalImages {
+    /// By reference, with a digest.
+    pub images: std::collections::BTreeMap<String, ImageCopies>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct ImageCopies {
+    /// Up to two nodes that had it at the last look.
+    #[serde(with = "super::id::texts")]
+    pub nodes: Vec<super::NodeId>,
+    /// Why there is no second one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub error: String,
+}
+
+impl LocalImages {
+    /// Of its document.
+    pub const NAME: &str = "local";
+}
+
+impl Stored for LocalImages {
+    const KIND: Kind = Kind::Images;
 }
 
 /// What became of the image on one node.

@@ -159,6 +159,17 @@ pub struct NodeDescription {
     pub gateway_error: String,
     /// Stored since cluster version 16.
     pub listeners: Vec<super::listener::Listener>,
+    /// Stored since cluster version 16. It stays in the record while the node is away.
+    pub departure: Option<Departure>,
+}
+
+/// A planned stop that a node has announced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Departure {
+    /// Of the daemon alone. Its containers continue, and are not replaced.
+    Restart,
+    /// Of the machine. Its tasks are replaced, and its volumes go to their standbys.
+    Shutdown,
 }
 
 /// What a node's regular checks of itself have found.
@@ -206,6 +217,11 @@ impl NodeProblem {
 impl Node {
     pub fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.description.cluster_version)
+    }
+
+    /// Whether its machine is shutting down, or has done so in order.
+    pub fn is_shutting_down(&self) -> bool {
+        self.description.departure == Some(Departure::Shutdown)
     }
 
     /// See [`NodeHealth::host_answers`].

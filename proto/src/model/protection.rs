@@ -1,6 +1,7 @@
 //! How a volume is protected, as its labels say: backups, standby copies and failover.
 
 pub mod check;
+pub mod retention;
 
 use std::fmt;
 use std::str::FromStr;

@@ -27,6 +27,24 @@ pub struct Recovery {
     pub accepts_loss: bool,
     /// The operator has made sure that the owner does not run.
     pub is_node_off: bool,
+    /// Set if the owner shuts down, and hands the volume over. This and the following fields are stored since cluster
+    /// version 16.
+    pub last_round: Option<LastRound>,
+    /// The data of the restore is fetched, and then waits for the other parts of this stack.
+    pub held_for: Option<String>,
+    /// Known once a standby is chosen.
+    pub lost: Option<super::volume::LostSpan>,
+}
+
+/// The phases of a failover that loses nothing. It needs no lease to run out, because the owner seals its copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastRound {
+    /// The tasks stop, and the owner seals the volumes.
+    Stopping,
+    /// The standby fetches a round.
+    Sending,
+    /// The standby turns its copies into the volumes.
+    Sent,
 }
 
 /// A snapshot or a backup.
@@ -49,6 +67,8 @@ pub struct RestoreOrder {
     /// Of a backup.
     pub repository: Option<RepositoryAccess>,
     pub is_last: bool,
+    /// The path of the node that is replaced; `None` for a volume.
+    pub folder: Option<String>,
 }
 
 /// The request of `POST /skep/volumes/NAME/recover`.

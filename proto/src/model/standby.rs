@@ -57,6 +57,8 @@ pub struct StandbyOrder {
     pub fence: Option<u64>,
     /// Make the copies volumes that are sealed at that epoch.
     pub is_promoted: bool,
+    /// The owner has sealed the volumes at this epoch: begin a round now, and report its end under it.
+    pub last_round: Option<u64>,
 }
 
 /// The complete copy that a standby has.

@@ -37,11 +37,12 @@ pub enum MovePhase {
     Stopping,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveFailure {
     pub reason: String,
     pub at: Timestamp,
     /// The target of the last attempt.
+    #[serde(skip)]
     pub to: Option<NodeId>,
     /// Failed attempts in a row that followed a drain or a constraint.
     pub attempts: u32,
@@ -93,6 +94,8 @@ pub enum VolumeRole {
     Own,
     /// The same; then let the peer read it, and seal it for the last pass.
     Send,
+    /// Seal it for the [last round](super::recovery::LastRound) to a standby.
+    Seal,
     /// Copy it from the peer, and seal the complete copy.
     Receive,
     /// Turn the copy that was sealed at this epoch into a replica.
@@ -159,9 +162,9 @@ pub enum TransferStage {
     /// A [`Leftover`] is cleaned up.
     Retired,
     Failed,
-    /// A standby has stopped granting, and its grants have run out.
+    /// A standby has stopped granting, and its grants have run out. The owner of a volume has stopped all writes to it.
     Fenced,
-    /// A backup or a verification has succeeded.
+    /// A backup, a verification or a last round has succeeded.
     Done,
 }
 

@@ -71,6 +71,10 @@ pub struct ClusterVolume {
     pub has_own_labels: bool,
     /// The last automatic one, until an operator has acknowledged it.
     pub failover: Option<Failover>,
+    /// This and the following field are stored since cluster version 16.
+    pub inherited: Option<Inherited>,
+    /// Set if the record stands for no volume, but for a path of its owner that is backed up with a stack.
+    pub folder: Option<StackPath>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -78,6 +82,32 @@ pub struct Failover {
     pub at: Timestamp,
     /// The host name of the node whose last writes were lost.
     pub from: String,
+    /// Stored since cluster version 16.
+    pub lost: Option<LostSpan>,
+}
+
+/// All writes that a failover has lost were made between these times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LostSpan {
+    pub from: Timestamp,
+    pub to: Timestamp,
+}
+
+/// What a volume has from the [policy](super::stack::policy) of its stack.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Inherited {
+    pub stack: String,
+    /// The volume's own take precedence.
+    pub labels: Labels,
+    /// It stays on one node with the other such volumes of the stack, and is copied at the same moments.
+    pub is_gathered: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StackPath {
+    pub stack: String,
+    /// It may be a single file.
+    pub path: String,
 }
 
 /// The labels for its [`Protection`] with which a volume was created on its node.
@@ -109,7 +139,17 @@ impl ClusterVolume {
         self.moving.is_some() || self.recovery.is_some()
     }
 
+    /// The stack with whose other volumes it stays together.
+    pub fn gathered_with(&self) -> Option<&str> {
+        self.inherited.as_ref().filter(|inherited| inherited.is_gathered).map(|inherited| &*inherited.stack)
+    }
+
     pub fn protection_labels(&self) -> Labels {
+        self.inherited.iter().flat_map(|inherited| inherited.labels.clone()).chain(self.own_labels()).collect()
+    }
+
+    /// Those that it does not inherit.
+    pub fn own_labels(&self) -> Labels {
         self.labels.iter().chain(&self.settings).map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 

@@ -43,6 +43,11 @@ pub enum Situation {
     MissingStandbyReported,
     RestartedInPlace,
     BootedWithoutLeader,
+    LastRoundSent,
+    PointSaved,
+    PointOfSeveralNodes,
+    PointRemoved,
+    PointRestored,
 }
 
 impl Situation {

@@ -74,6 +74,7 @@ mod pins;
 mod placement;
 mod privileges;
 mod prometheus;
+mod protection;
 mod publish;
 mod quiet;
 mod registry;

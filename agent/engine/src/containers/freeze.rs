@@ -33,12 +33,14 @@ struct NoRestart(Arc<Entry>);
 
 impl Containers {
     /// Freezes the running containers that mount one of the volumes for writing; their shims thaw them after `at_most`.
-    /// Restart policies wait for the thaw. The caller prevents other starts.
+    /// Restart policies wait for the thaw. The caller prevents other starts. An absolute path stands for the binds
+    /// at or below it.
     ///
     /// # Errors
     /// When a container does not freeze in time; [`ContainerError::Conflict`] for a shim of an earlier release.
     pub async fn freeze_writers(&self, volumes: &[String], at_most: Duration) -> Result<Frozen, ContainerError> {
-        let writers = self.writers(|volume| volumes.iter().any(|name| name == volume));
+        let mut writers = self.entries();
+        writers.retain(|entry| entry.read(|record| volumes.iter().any(|source| record.writes_to(source))));
         let writers: Vec<NoRestart> = writers.into_iter().map(NoRestart::new).collect();
         // Restarts in progress end first, before any container stands still.
         for NoRestart(entry) in &writers {
@@ -51,7 +53,7 @@ impl Containers {
     /// Whether a freeze or an expired lease explains the failure of a probe that began at this [`boot_time`].
     pub async fn was_frozen_since(&self, id: ContainerId, began: Duration) -> bool {
         let Ok(entry) = self.entry(id) else { return false };
-        if entry.read(|record| record.written_volumes().next().is_none()) {
+        if entry.read(|record| record.written_volumes().next().is_none() && !record.writes_to("/")) {
             return false;
         }
         let least = boot_time().saturating_sub(began) / EXCUSING_PART;

@@ -41,8 +41,7 @@ mod streams;
 mod top;
 mod update;
 
-use std::collections::BTreeSet;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -54,22 +53,23 @@ use skep_proto::model::engine::{Container, ContainerConfig, ImageConfig, Network
 use skep_proto::model::{ContainerId, Health, Timestamp};
 use tokio::sync::{Semaphore, broadcast, watch};
 
-pub use skep_shim::clock::boot_time;
-
 use self::entry::Entry;
-pub use self::filesystem::Changed;
-pub use self::freeze::Frozen;
-pub use self::intent::Intent;
 use self::record::Record;
 use self::spawn::Shims;
-pub use self::stats::Reading;
-pub use self::streams::{Attached, StreamSelection};
 use crate::runtime::cdi;
 use crate::runtime::cgroups::Cgroups;
 use crate::runtime::programs::Runtimes;
 use crate::runtime::rootfs::OverlayApi;
 use crate::runtime::warmup::Warmup;
 use crate::volumes::Leases;
+
+pub use skep_shim::clock::boot_time;
+
+pub use self::filesystem::Changed;
+pub use self::freeze::Frozen;
+pub use self::intent::Intent;
+pub use self::stats::Reading;
+pub use self::streams::{Attached, StreamSelection};
 
 /// Events that a subscriber may lag behind.
 const EVENTS: usize = 1024;
@@ -355,6 +355,11 @@ impl Containers {
     /// The containers that have the volume, newest first.
     pub fn with_volume(&self, name: &str) -> Vec<Container> {
         self.views(|record| record.has_volume(name))
+    }
+
+    /// `source` is the name of a volume, or an absolute path.
+    pub fn writing_to(&self, source: &str) -> Vec<Container> {
+        self.views(|record| record.writes_to(source))
     }
 
     fn views(&self, is_wanted: impl Fn(&Record) -> bool) -> Vec<Container> {

@@ -4,9 +4,8 @@
 //! state.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 use skep_io::file::{self, Kind};
@@ -128,6 +127,14 @@ impl Record {
     /// Names of the volumes that are mounted for writing.
     pub fn written_volumes(&self) -> impl Iterator<Item = &str> {
         self.mounts.iter().filter(|mount| mount.kind == "volume" && mount.writable).map(|mount| mount.name.as_str())
+    }
+
+    /// `source` is the name of a volume, or an absolute path.
+    pub fn writes_to(&self, source: &str) -> bool {
+        self.written_volumes().any(|name| name == source)
+            || self.mounts.iter().any(|mount| {
+                mount.kind == "bind" && mount.writable && std::path::Path::new(&mount.source).starts_with(source)
+            })
     }
 
     /// Reads the record in `dir`.

@@ -7,6 +7,7 @@ mod arriving;
 mod beginning;
 mod choose;
 mod documents;
+mod folder;
 pub mod parts;
 mod sharing;
 mod swarm;

@@ -1,7 +1,9 @@
 //! Removes old backups, and then the data that only they used.
 
+use skep_proto::model::protection::retention;
 use skep_proto::model::repository::{Backup, Removal, Retention};
 
+use crate::Error;
 use crate::backups::Snapshots;
 use crate::check::read_back;
 use crate::error::printable;
@@ -10,7 +12,6 @@ use crate::lock::{self, Lock, Purpose};
 use crate::prune::{Haste, Pruned, prune};
 use crate::session::Session;
 use crate::store::{Kind, Name};
-use crate::{Error, retention};
 
 /// `saved` is the backup that this job has made and read back. Without one, the latest of the lineage is read first.
 pub fn forget(session: &Session, retention: &Retention, lineage: &str, saved: Option<&Backup>) -> Result<(), Error> {

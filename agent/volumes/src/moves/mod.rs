@@ -93,6 +93,7 @@ impl Mover {
                 persist(name, || self.store.set_aside(name, *epoch)).await;
                 Ok(TransferStage::Retired)
             }
+            VolumeRole::Seal => self.seal(name, *epoch).await.map(|()| TransferStage::Fenced),
             VolumeRole::Send => self.send(&volume).await,
             VolumeRole::Receive => {
                 let report = report();
@@ -109,11 +110,17 @@ impl Mover {
         self.store.open(name, epoch).await?;
         let _offer = self.store.offer(name, epoch, peer(volume)?.node).await?;
         self.last_pass_due(volume).await;
+        self.seal(name, epoch).await?;
+        info!(volume = name, epoch, "sealed a volume for its move");
+        std::future::pending().await
+    }
+
+    /// Waits until the volume's containers have ended.
+    async fn seal(&self, name: &str, epoch: u64) -> Result<(), TransferError> {
         while !self.store.seal(name, epoch).await? {
             sleep(STOP_POLL).await;
         }
-        info!(volume = name, epoch, "sealed a volume for its move");
-        std::future::pending().await
+        Ok(())
     }
 
     async fn last_pass_due(&self, volume: &AssignedVolume) {

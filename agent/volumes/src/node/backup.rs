@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::OptionFuture;
 use skep_backend::protection::Repositories;
 use skep_backup::{Error, Job, Outcome, Save, Stability};
-use skep_containers::capture::{self, Cancel};
+use skep_containers::capture::Cancel;
 use skep_engine::volumes::{Shelf, Volumes};
 use skep_mirror::{LocalCopy, Pass};
 use skep_proto::chain;
@@ -20,9 +21,11 @@ use tokio::time::Instant;
 
 use super::copies::NodeCopies;
 use super::hooks::{After, Hooked};
+use super::mirrors::{self, Source};
 use super::repository::{JobError, fixed};
 use super::store::{blocking, is_in_use, permanent};
 use crate::TransferError;
+use crate::protection::Barrier;
 
 /// Publishes the progress of a job while it exists.
 struct Shown<'a> {
@@ -47,9 +50,10 @@ impl Drop for Shown<'_> {
 }
 
 impl NodeCopies {
-    pub(super) async fn run_backup(&self, order: &BackupOrder) -> Vec<TransferReport> {
-        let target = order.volumes.first().map(|volume| volume.repository.target.clone());
-        let (_one_at_a_time, mut mirrors) = (self.targets.lock(target.unwrap_or_default()).await, Vec::new());
+    pub(super) async fn run_backup(&self, order: &BackupOrder, barrier: Barrier) -> Vec<TransferReport> {
+        // Two backups on several nodes could each have its turn on one, and wait for the other. They take it for the upload.
+        let (_turn, mut mirrors) =
+            (OptionFuture::from(order.moment.is_none().then(|| self.turn(order))).await, Vec::new());
         // They are sorted, so two runs cannot wait for each other.
         for volume in &order.volumes {
             mirrors.push(self.mirrors.lock(volume.name.clone()).await);
@@ -58,7 +62,7 @@ impl NodeCopies {
         let results = match order.verification {
             Some(verification) => self.verify(order, verification).await,
             None => self
-                .save_all(order, Arc::clone(&mirrors))
+                .save_all(order, barrier, Arc::clone(&mirrors))
                 .await
                 .unwrap_or_else(|why| vec![(None, Err(why)); order.volumes.len()]),
         };
@@ -72,6 +76,13 @@ impl NodeCopies {
         order.volumes.iter().zip(results).map(report).collect()
     }
 
+    /// A node runs one backup for each target at a time.
+    async fn turn(&self, order: &BackupOrder) -> impl Send + use<> {
+        self.targets
+            .lock(order.volumes.first().map(|volume| volume.repository.target.clone()).unwrap_or_default())
+            .await
+    }
+
     async fn verify(&self, order: &BackupOrder, Verification { part, parts }: Verification) -> Vec<Saved> {
         let mut results = Vec::new();
         for volume in &order.volumes {
@@ -82,18 +93,25 @@ impl NodeCopies {
     }
 
     /// `held` is kept by threads that outlast a cancellation.
-    async fn save_all(&self, order: &BackupOrder, held: Arc<impl Send + Sync + 'static>) -> Result<Vec<Saved>, String> {
+    async fn save_all(
+        &self,
+        order: &BackupOrder,
+        barrier: Barrier,
+        held: Arc<impl Send + Sync + 'static>,
+    ) -> Result<Vec<Saved>, String> {
         let runner = &self.volumes.runner;
-        let names: Vec<String> = order.volumes.iter().map(|volume| volume.name.clone()).collect();
-        let mut saves = Vec::new();
-        for ordered in &order.volumes {
-            let mut volume = runner.volumes.movable(&ordered.name).map_err(|error| chain(&error))?;
-            volume.labels.extend(ordered.labels.clone());
-            let save = fixed(&volume.mountpoint, order.sequence, volume.labels);
-            saves.push(Save { lineage: ordered.lineage.clone(), keep: ordered.keep, ..save });
-        }
+        let sources =
+            order.volumes.iter().map(|ordered| Source::of(runner, order, ordered)).collect::<Result<Vec<_>, _>>()?;
+        let save = |(source, ordered): (&Source, &OrderedBackup)| Save {
+            lineage: ordered.lineage.clone(),
+            keep: ordered.keep,
+            ..fixed(&source.content, order.sequence, source.labels.clone())
+        };
+        let mut saves = Vec::from_iter(sources.iter().zip(&order.volumes).map(save));
         // A volume at rest needs no copy, unless a container starts during the backup.
         if let ([volume], [save]) = (&order.volumes[..], &saves[..])
+            && order.moment.is_none()
+            && volume.folder.is_none()
             && !is_in_use(runner, &volume.name)
         {
             match self.save(volume, save.clone()).await {
@@ -102,20 +120,29 @@ impl NodeCopies {
             }
         }
         let mut after = After::default();
-        let mut dumps = self.run_hooks(order, &names, &mut after).await?;
-        let at = skep_identity::clock::now();
+        let mut dumps = self.run_hooks(order, &mut after).await?;
+        let (runner, limit, cancel) = (runner.clone(), order.capture.max_pause, Cancel::default());
+        let progress = Arc::clone(&cancel.0);
+        let capture = blocking(move || {
+            let _held = held;
+            mirrors::capture(&runner, &sources, limit, &barrier, &progress)
+        });
+        let (at, copies) = capture.await.map_err(|error| error.to_string())?;
+        for (save, copy) in saves.iter_mut().zip(copies) {
+            match copy {
+                Some(copy) => save.folder = copy,
+                None => save.stability = Stability::Live,
+            }
+        }
         if !order.capture.is_live {
-            let mirrors = self.mirror(order, held).await?;
-            saves.iter_mut().zip(mirrors).for_each(|(save, mirror)| save.folder = mirror);
             after.run().await?;
         }
-        let mut results = Vec::new();
+        let (_turn, mut results) =
+            (OptionFuture::from(order.moment.is_some().then(|| self.turn(order))).await, Vec::new());
         for (volume, save) in order.volumes.iter().zip(saves) {
-            let stability = if order.capture.is_live { Stability::Live } else { Stability::Fixed };
             let dump = dumps.remove(&volume.name);
-            let saved = self
-                .save(volume, Save { at, stability, dump: dump.as_ref().map(|file| file.to_path_buf()), ..save })
-                .await;
+            let saved =
+                self.save(volume, Save { at, dump: dump.as_ref().map(|file| file.to_path_buf()), ..save }).await;
             results.push(saved.unwrap_or_else(failed));
         }
         let ended = after.run().await;
@@ -126,12 +153,11 @@ impl NodeCopies {
     async fn run_hooks(
         &self,
         order: &BackupOrder,
-        names: &[String],
         after: &mut After,
     ) -> Result<BTreeMap<String, tempfile::TempPath>, String> {
         let (runner, mut dumps) = (&self.volumes.runner, BTreeMap::new());
         for hooks in &order.hooks {
-            let Some(hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, names)? else { continue };
+            let Some(hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, &order.volumes)? else { continue };
             after.0.push(hooked.clone());
             hooked.before().await?;
             if !hooks.dump.is_empty() {
@@ -144,22 +170,6 @@ impl NodeCopies {
             }
         }
         Ok(dumps)
-    }
-
-    /// Copies the volumes at one moment. Returns the folders of the copies.
-    async fn mirror(&self, order: &BackupOrder, held: Arc<impl Send + Sync + 'static>) -> Result<Vec<PathBuf>, String> {
-        let (runner, order, cancel) = (self.volumes.runner.clone(), order.clone(), Cancel::default());
-        let progress = Arc::clone(&cancel.0);
-        let copy = blocking(move || {
-            let _held = held;
-            let dir = |volume: &OrderedBackup| {
-                Ok((volume.name.clone(), runner.volumes.use_copy(Shelf::Mirrors, &volume.name).map_err(permanent)?))
-            };
-            let copies = order.volumes.iter().map(dir).collect::<Result<Vec<_>, TransferError>>()?;
-            capture::copy(&runner, &copies, order.capture, true, &progress).map_err(permanent)?;
-            Ok(copies.into_iter().map(|(_, dir)| dir.join("_data")).collect())
-        });
-        copy.await.map_err(|error| error.to_string())
     }
 
     async fn save(&self, volume: &OrderedBackup, save: Save) -> Result<Saved, JobError> {
@@ -182,6 +192,7 @@ impl NodeCopies {
         if volumes.sealed_at(&name) == Some(epoch) || volumes.is_complete_copy(&dir, epoch) {
             return Ok(());
         }
+        super::paths::check_only_tasks(&self.volumes.runner, &name)?;
         let (held, cleared, cleared_name) = (Arc::clone(&lock), volumes.clone(), name.clone());
         let clear = blocking(move || {
             let _held = held;
@@ -196,9 +207,11 @@ impl NodeCopies {
             }
             None => Err(TransferError::Permanent("the backup target was removed".into())),
         };
-        // A copy under another name is for looking at, and gets no schedule or standby.
+        // A copy under another name belongs to no stack, and gets no schedule or standby.
         let is_copy = order.name != order.origin.volume;
-        let labels = labels.map(|all| all.into_iter().filter(|(key, _)| !(is_copy && is_label(key))).collect());
+        let labels = labels.map(|all| {
+            all.into_iter().filter(|(key, _)| !(is_copy && (is_label(key) || key.starts_with("com.docker.")))).collect()
+        });
         blocking(move || {
             let _lock = lock;
             let completed = labels.and_then(|labels| volumes.complete_copy(&dir, epoch, labels).map_err(permanent));
@@ -208,7 +221,7 @@ impl NodeCopies {
         .await
     }
 
-    async fn fetch_backup(
+    pub(super) async fn fetch_backup(
         &self,
         order: &RestoreOrder,
         repository: &RepositoryAccess,

@@ -22,8 +22,8 @@ use super::repository::Workers;
 use super::rounds::Rounds;
 use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, lock, permanent};
 use crate::TransferError;
-use crate::protection::StandbyGrants;
 use crate::protection::store::{CopyStore, Follower};
+use crate::protection::{Barrier, StandbyGrants};
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -166,30 +166,29 @@ impl CopyStore for NodeCopies {
         self.on_standby(&names[0], remove).await
     }
 
-    async fn back_up(&self, order: &BackupOrder) -> Vec<TransferReport> {
-        self.run_backup(order).await
+    async fn back_up(&self, order: &BackupOrder, barrier: Barrier) -> Vec<TransferReport> {
+        self.run_backup(order, barrier).await
     }
 
     async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError> {
-        self.fetch_origin(order).await
+        match &order.folder {
+            Some(path) => self.fetch_path(order, path).await,
+            None => self.fetch_origin(order).await,
+        }
     }
 
-    async fn replace(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
+    async fn replace(&self, order: &RestoreOrder) -> Result<bool, TransferError> {
+        let (name, epoch) = (&*order.name, order.epoch);
+        if let Some(path) = &order.folder {
+            return self.replace_path(order, path).await.map(|()| true);
+        }
         let replace = move |runner: &Runner, name: &str| {
-            let mut users = runner.containers.with_volume(name);
-            users.retain(|user| skep_runner::is_live(user.state.status));
-            if let Some(plain) = users.iter().find(|user| user.config.task.is_none()) {
-                let container = &plain.config.name;
-                return Err(TransferError::Permanent(format!(
-                    "the container {container} uses the volume: stop it first"
-                )));
-            }
+            super::paths::check_only_tasks(runner, name)?;
             let dir = runner.volumes.copy_dir(Shelf::Replicas, name).map_err(permanent)?;
-            if users.is_empty() {
-                runner.volumes.replace_with(&dir, name, epoch).map(|()| true).map_err(permanent)
-            } else {
-                Ok(false)
+            if is_in_use(runner, name) {
+                return Ok(false);
             }
+            runner.volumes.replace_with(&dir, name, epoch).map(|()| true).map_err(permanent)
         };
         self.volumes.exclusively(name, replace).await
     }

@@ -8,6 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use skep_backend::Engine;
 use skep_proto::chain;
 use skep_proto::labels::{AFTER_BACKUP_LABEL, BEFORE_BACKUP_LABEL, DUMP_LABEL};
+use skep_proto::model::backup::OrderedBackup;
 use skep_proto::model::engine::{Container, ExecConfig, OutputStream};
 use skep_proto::model::protection::Hooks;
 use skep_runner::{Runner, is_live};
@@ -38,14 +39,20 @@ impl Hooked {
         engine: Arc<dyn Engine>,
         runner: &Runner,
         hooks: &Hooks,
-        volumes: &[String],
+        volumes: &[OrderedBackup],
     ) -> Result<Option<Self>, String> {
         let is_of_service = |container: &Container| {
             is_live(container.state.status)
                 && container.config.spec.labels.get(SERVICE_NAME_LABEL) == Some(&hooks.service)
         };
         let user = volumes.iter().find_map(|volume| {
-            Some((volume, runner.containers.with_volume(volume).into_iter().rev().find(is_of_service)?))
+            Some((
+                &volume.name,
+                super::paths::users(runner, volume.folder.as_ref().unwrap_or(&volume.name))
+                    .into_iter()
+                    .rev()
+                    .find(is_of_service)?,
+            ))
         });
         let Some((volume, mut container)) = user else { return Ok(None) };
         if !hooks.container.is_empty() {

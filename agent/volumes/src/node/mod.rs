@@ -7,6 +7,8 @@ mod folders;
 mod follow;
 mod hooks;
 pub mod lease;
+mod mirrors;
+mod paths;
 mod pipe;
 pub mod repository;
 mod rounds;

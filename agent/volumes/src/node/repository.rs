@@ -1,13 +1,13 @@
 //! Runs jobs on repositories, each in a process of its own.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-use skep_backend::protection::Repositories;
+use skep_backend::protection::{Content, Repositories};
 use skep_backup::{Job, Outcome, Repository, Save, Stability, Storage};
 use skep_identity::clock::now;
 use skep_proto::model::Labels;
@@ -30,7 +30,7 @@ use super::Peers;
 use super::folders::check_present;
 use super::pipe::QUEUE;
 
-/// The file of the managers' state within its backup.
+/// The file of the managers' state, or of a recovery point, within its backup.
 pub const STATE_FILE: &str = "state";
 /// How long the node of a target may be unreachable, or lack its order.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -190,22 +190,39 @@ impl Repositories for Workers {
         }
     }
 
-    async fn save_state(
+    async fn store(
         &self,
         repository: &RepositoryAccess,
-        state: Vec<u8>,
-        sequence: u64,
-        lineage: &str,
+        content: Content,
+        backup: Backup,
         keep: Retention,
     ) -> Result<(Backup, Result<(), String>), String> {
         let save = async {
-            // The state has all keys, so it must not touch the disk.
-            let dir = scratch()?;
-            tokio::fs::write(dir.path().join(STATE_FILE), state).await?;
-            let save = Save { lineage: lineage.into(), keep, ..fixed(dir.path(), sequence, Labels::new()) };
-            self.save(repository, save, |_, _| ()).await
+            let (Backup { sequence, at, labels, lineage, .. }, memory) = (backup, scratch()?);
+            let folder = match content {
+                Content::Secret(bytes) => {
+                    tokio::fs::write(memory.path().join(STATE_FILE), bytes).await.map(|()| memory.path().to_owned())?
+                }
+                Content::Folder(folder) => folder,
+            };
+            self.save(repository, Save { at, lineage, keep, ..fixed(&folder, sequence, labels) }, |_, _| ()).await
         };
         save.await.map_err(|error| error.to_string())
+    }
+
+    async fn read(&self, repository: &RepositoryAccess, id: &str) -> Result<Vec<u8>, String> {
+        let failed = |error| JobError::Scratch(error).to_string();
+        let memory = scratch().map_err(failed)?;
+        let folder = memory.path().join("data");
+        self.fetch(repository, id, folder.clone()).await?;
+        tokio::fs::read(folder.join(STATE_FILE)).await.map_err(failed)
+    }
+
+    async fn fetch(&self, repository: &RepositoryAccess, id: &str, into: PathBuf) -> Result<(), String> {
+        self.run(repository, &Job::Restore { backup: id.to_owned(), into }, |_, _| ())
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     async fn remove(&self, repository: &RepositoryAccess, removal: Removal) -> Result<(), String> {

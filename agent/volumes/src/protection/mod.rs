@@ -1,5 +1,6 @@
 //! This node's part in standbys, leases, backups and restores. [`skep_proto::model::standby`] has the rules for leases.
 
+mod barrier;
 mod primary;
 mod remembered;
 mod standby;
@@ -12,9 +13,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
 use skep_agent::executor::Executor;
-use skep_proto::model::backup::BackupOrder;
+use skep_proto::model::backup::{BackupOrder, Moment, OrderedBackup};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::transfer::{TransferStage, VolumeOrders, VolumeRole};
+use skep_proto::model::transfer::{TransferReport, TransferStage, VolumeOrders, VolumeRole};
 use skep_proto::model::{NodeDescription, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -22,11 +23,13 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-pub use self::remembered::Remembered;
-pub use self::standby::StandbyGrants;
 use self::store::{CopyStore, Leader};
 use super::workers::{Report, STOP_POLL, Workers, persist, wait_for};
 use super::{Orders, TransferError};
+
+pub use self::barrier::Barrier;
+pub use self::remembered::Remembered;
+pub use self::standby::StandbyGrants;
 
 /// How long the containers of a volume may take to stop for a restore.
 const STOP_LIMIT: Duration = Duration::from_secs(15 * 60);
@@ -114,7 +117,7 @@ impl Protector {
         leased.retain(|name| !orders.primaries.iter().any(|order| order.is_leased && order.volumes.contains(name)));
         for name in leased {
             let is_owned = match orders.volumes.iter().find(|volume| volume.name == name).map(|volume| volume.role) {
-                Some(VolumeRole::Own | VolumeRole::Send) => true,
+                Some(VolumeRole::Own | VolumeRole::Send | VolumeRole::Seal) => true,
                 // The lease ends with the volume.
                 Some(VolumeRole::SetAside | VolumeRole::Retire) => continue,
                 Some(VolumeRole::Receive | VolumeRole::Discard) | None => false,
@@ -149,14 +152,34 @@ impl Protector {
     }
 
     async fn back_up(self: Arc<Self>, order: BackupOrder) {
-        let mut reports = Vec::new();
-        for result in self.store.back_up(&order).await {
+        let reports = Vec::from_iter(
+            order.volumes.iter().map(|volume| Report::new(&self.describe, &volume.name, order.sequence)),
+        );
+        let (barrier, mut stages) = Barrier::new(self.orders.clone(), &order);
+        let report_stages = async {
+            while let Some(stage) = stages.recv().await {
+                reports.iter().for_each(|report| report.stage(stage));
+            }
+            std::future::pending().await
+        };
+        let results = if order.moment > Some(Moment::Preparing) {
+            // The other nodes have captured their part already.
+            let failed = |volume: &OrderedBackup| {
+                TransferReport::failed(&volume.name, order.sequence, "its node's daemon restarted during the backup")
+            };
+            order.volumes.iter().map(failed).collect()
+        } else {
+            tokio::select! {
+                biased;
+                results = self.store.back_up(&order, barrier) => results,
+                never = report_stages => never,
+            }
+        };
+        for (result, report) in results.into_iter().zip(&reports) {
             if result.stage == TransferStage::Failed {
                 warn!(volume = result.name, error = result.error, "a backup or its verification has failed");
             }
-            let report = Report::new(&self.describe, &result.name, result.epoch);
             report.set(result);
-            reports.push(report);
         }
         std::future::pending().await
     }
@@ -170,7 +193,7 @@ impl Protector {
                 |other: &RestoreOrder| other.is_last && (&other.name, other.epoch) == (&order.name, order.epoch);
             wait_for(&self.orders, |orders| orders.restores.iter().any(is_due).then_some(())).await;
             let began = Instant::now();
-            while !self.store.replace(&order.name, order.epoch).await? {
+            while !self.store.replace(&order).await? {
                 if began.elapsed() > STOP_LIMIT {
                     return Err(TransferError::Permanent("a container still uses the volume".into()));
                 }

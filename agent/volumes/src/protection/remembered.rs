@@ -38,7 +38,9 @@ impl Remembered {
         let granting = all.standbys.iter().filter(|order| order.is_leased && order.fence.is_none());
         let orders = VolumeOrders {
             primaries: all.primaries.iter().filter(|order| order.is_leased).cloned().collect(),
-            standbys: granting.map(|order| StandbyOrder { images: Vec::new(), ..order.clone() }).collect(),
+            standbys: granting
+                .map(|order| StandbyOrder { images: Vec::new(), last_round: None, ..order.clone() })
+                .collect(),
             ..VolumeOrders::default()
         };
         if orders != self.orders {

@@ -21,6 +21,9 @@ const RECONNECT: Duration = Duration::from_millis(250);
 const REPORT_FAILURE_AFTER: Duration = Duration::from_secs(30);
 /// The first pause after a failed round. Each may have frozen the owner's containers, so the pauses grow.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
+/// A copy from before this machine's boot takes over no sooner after it. When all machines reboot together, the owner may
+/// have had no manager to announce that to.
+const AFTER_BOOT: Duration = Duration::from_secs(120);
 const IMAGE_RETRY: Duration = Duration::from_secs(60);
 
 /// The grants of this node's standbys, by their epochs.
@@ -137,10 +140,18 @@ impl Protector {
                 grants.update(|grantor| grantor.last = Instant::now());
                 loop {
                     let next = Instant::now() + order.interval;
+                    let last_round = self.next_order(order, |_| true).await.last_round;
                     follower.round().await?;
                     (succeeded, failures) = (Instant::now(), [0; 2]);
                     report.stage(TransferStage::CaughtUp);
-                    sleep_until(next).await;
+                    let changed = self.next_order(order, |next| next.last_round != last_round);
+                    if let Some(epoch) = last_round {
+                        let sent = Report::new(&self.describe, &order.volumes[0], epoch);
+                        sent.stage(TransferStage::Done);
+                        changed.await;
+                    } else {
+                        _ = tokio::time::timeout_at(next, changed).await;
+                    }
                 }
             };
             let Err::<Infallible, _>(error) = rounds.await;
@@ -166,6 +177,9 @@ impl Protector {
         if !order.is_promoted {
             let copy = self.store.standby_copy(&order.volumes).await;
             if order.is_leased {
+                if matches!(&copy, Ok(Some(copy)) if copy.age > self.store.boot_time()) {
+                    sleep(AFTER_BOOT.saturating_sub(self.store.boot_time())).await;
+                }
                 sleep_until(last_grant + LEASE_WAIT).await;
             }
             match copy {

@@ -8,7 +8,7 @@ use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
 
-use super::StandbyGrants;
+use super::{Barrier, StandbyGrants};
 use crate::TransferError;
 
 /// The copies of volumes that protect them. `volumes` is a group, sorted and not empty.
@@ -45,12 +45,12 @@ pub trait CopyStore: Send + Sync + 'static {
     /// Turns the standby copies into volumes that are sealed at `epoch`.
     async fn promote(&self, volumes: &[String], epoch: u64) -> Result<(), TransferError>;
 
-    /// Returns a report for each volume.
-    async fn back_up(&self, order: &BackupOrder) -> Vec<TransferReport>;
+    /// Returns a report for each volume, in their order.
+    async fn back_up(&self, order: &BackupOrder, barrier: Barrier) -> Vec<TransferReport>;
     /// Brings the data of a restore to this node, beside the volume.
     async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError>;
-    /// Makes that data the volume, sealed at `epoch`, and the old data a snapshot. `false` while a container runs.
-    async fn replace(&self, name: &str, epoch: u64) -> Result<bool, TransferError>;
+    /// Makes that data the volume, sealed at the order's epoch, and the old data a snapshot. `false` while a container runs.
+    async fn replace(&self, order: &RestoreOrder) -> Result<bool, TransferError>;
     /// Sets the backup targets that other nodes may use.
     fn serve(&self, folders: &[ServedFolder]);
 

@@ -1,6 +1,7 @@
 //! Is all well? If not: what is wrong, why, and what to do. Then the whole cluster as one picture.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use skep_observe::findings;
@@ -31,6 +32,7 @@ pub fn page(cx: &Context<'_>) -> Markup {
             div #summary {
                 h1 { (findings::summary(overview, found)) "." }
                 p { (managers(overview)) }
+                (losses(overview))
             }
         }))
         (piece("findings", &html! {
@@ -62,18 +64,39 @@ fn first_service() -> Markup {
     }
 }
 
+/// What the loss of each server would cost.
+fn losses(overview: &Overview) -> Markup {
+    const SHOWN: usize = 10;
+    let with_data = BTreeSet::from_iter(
+        overview
+            .volumes
+            .iter()
+            .map(|record| &*record.owner_name)
+            .chain(overview.exposures.iter().flat_map(|stack| &stack.data).map(|one| &*one.node)),
+    );
+    let up = Vec::from_iter(overview.nodes.iter().filter(|node| !node.is_lost()));
+    let candidates = up.iter().filter(|node| node.is_manager() || with_data.contains(node.name()));
+    let costs = Vec::from_iter(
+        candidates.filter_map(|node| Some((node.name(), findings::cost_of_loss(overview, node)?))).take(SHOWN + 1),
+    );
+    html! {
+        p.quiet {
+            @for (node, cost) in costs.iter().take(SHOWN) { "The loss of " (node) " would cost " (cost) ". " }
+            @if costs.len() > SHOWN { "The pages of the stacks have the other nodes." }
+            @else if costs.is_empty() { "Any one node may fail without a loss." }
+            @else if costs.len() < up.len() { "Any other node may fail without a loss." }
+        }
+    }
+}
+
 fn managers(overview: &Overview) -> String {
     let managers: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_manager()).collect();
     let reachable = managers.iter().filter(|node| node.manager.is_some_and(|manager| manager.reachable)).count();
     let leader = managers.iter().find(|node| node.manager.is_some_and(|manager| manager.leader));
     let leader = leader.map_or_else(|| "no leader".to_owned(), |node| format!("{} is the leader", node.name()));
-    let may_fail = match reachable.saturating_sub(managers.len() / 2 + 1) {
-        0 => "none may fail".to_owned(),
-        n => format!("{n} more may fail"),
-    };
     let state = match managers.as_slice() {
         [only] => format!("{} is the only manager: while it is down, nothing can be changed", only.name()),
-        all => format!("{reachable} of {} managers reachable, {leader}, {may_fail}", all.len()),
+        all => format!("{reachable} of {} managers reachable, {leader}", all.len()),
     };
     let tasks = overview.services.iter().map(|service| service.slots.len()).sum();
     format!("{}, {}. {state}.", count(overview.nodes.len(), "node"), count(tasks, "task"))

@@ -31,6 +31,7 @@ pub(crate) mod sent_files;
 pub(crate) mod services;
 pub(crate) mod snapshots;
 pub(crate) mod stack_files;
+pub(crate) mod stack_protection;
 pub(crate) mod stack_storage;
 pub(crate) mod stacks;
 pub(crate) mod swarm;

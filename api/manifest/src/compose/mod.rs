@@ -14,6 +14,7 @@ mod merge;
 mod names;
 mod network;
 mod paths;
+mod protect;
 mod service;
 mod settings;
 mod traefik;
@@ -86,6 +87,7 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
         service::update_defaults::add(&mut services);
     }
     let mut directives = directives::read(top.services, &services, &project.inactive, scope);
+    directives.protection = top.protect.and_then(|node| protect::read(node, problems));
     let files = files.used(scope, problems);
     if !scope.options.is_swarm {
         directives.variables = Some(variables::used(top.services, &services, problems));
@@ -108,6 +110,7 @@ struct TopLevel<'a> {
     volumes: &'a [Entry],
     secrets: &'a [Entry],
     configs: &'a [Entry],
+    protect: Option<&'a Node>,
 }
 
 impl<'a> TopLevel<'a> {
@@ -123,6 +126,7 @@ impl<'a> TopLevel<'a> {
                 "name" => drop(text(&entry.value, "name", problems)),
                 // Obsolete in the Compose Specification, and without effect.
                 "version" => {}
+                "x-protect" => top.protect = Some(&entry.value),
                 // Anchors stand here, under any name.
                 key if key.starts_with("x-") => {}
                 _ => unknown_key(entry, "a Compose file", &TOP_LEVEL, problems),

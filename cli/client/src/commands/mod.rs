@@ -36,6 +36,7 @@ mod node;
 mod notify;
 mod port_forward;
 mod project;
+mod protection;
 mod prune;
 mod registry;
 mod servers;

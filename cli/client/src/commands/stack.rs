@@ -125,6 +125,8 @@ enum Action {
     },
     #[command(flatten)]
     Follow(super::follow::FollowAction),
+    #[command(flatten)]
+    Protection(Box<super::protection::ProtectionAction>),
     /// Remove stacks
     #[command(aliases = ["remove", "down"])]
     Rm {
@@ -222,6 +224,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
             how.until_idle(client, &stack).await?;
             super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await?;
         }
+        Action::Protection(action) => super::protection::run(*action, client).await?,
         Action::Follow(action) => super::follow::run(action, client).await?,
         Action::Rm { stacks } => {
             for stack in &stacks {

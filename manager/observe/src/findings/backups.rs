@@ -1,10 +1,11 @@
-//! Findings about the backups of volumes and of the managers' state: failed, overdue or damaged.
+//! Findings about the backups of volumes, stacks and the managers' state: failed, overdue or damaged.
 
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
+use skep_backend::exposure::Exposure;
 use skep_proto::command_line::quote;
 use skep_proto::model::backup::{BackupHistory, StateBackups};
 use skep_proto::model::doctor::Outcome;
@@ -45,7 +46,9 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
         save: format!("skep volume backup {volume}"),
         list: format!("skep volume backup ls {volume}"),
     };
-    let missed = source.missed(overview.now).map(|mut finding| {
+    // The failure of a part is a finding about its stack.
+    let is_part = schedule.is_empty() && (record.inherited.is_some() || record.folder.is_some());
+    let missed = if is_part { None } else { source.missed(overview.now) }.map(|mut finding| {
         if record.backup_run.is_some() {
             finding.cause += " A run is in progress.";
             finding.advice = vec![
@@ -58,6 +61,23 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let verify = Advice::command("Verify all backups again", format!("skep volume backup verify {volume}"));
     let damaged =
         source.damaged(verify).map(|finding| Finding { topic: volume_topic(record.name(), "damage"), ..finding });
+    missed.into_iter().chain(damaged).collect()
+}
+
+pub fn of_stack(overview: &Overview, exposure: &Exposure) -> Vec<Finding> {
+    let (stack, schedule) = (&exposure.stack, exposure.protection().unwrap_or_default().schedule);
+    let source = Source {
+        object: Object::Stack(stack.clone()),
+        name: format!("the stack {stack}"),
+        history: &exposure.points.history,
+        schedule: &schedule,
+        save: format!("skep stack backup {stack}"),
+        list: format!("skep stack backups {stack}"),
+    };
+    let missed =
+        source.missed(overview.now).map(|finding| Finding { topic: format!("stack-{stack}:backup"), ..finding });
+    let damaged =
+        source.damaged(source.check()).map(|finding| Finding { topic: format!("stack-{stack}:damage"), ..finding });
     missed.into_iter().chain(damaged).collect()
 }
 

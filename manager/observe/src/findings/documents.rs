@@ -44,6 +44,17 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
         Some(Kind::Follow) => {
             ("No commit of the stack's repository is deployed.", ", and run `skep stack follow` again")
         }
+        Some(Kind::Images) => (
+            "Built images get no second copy, and no stack is backed up.",
+            "; skep then looks for them on the nodes again",
+        ),
+        Some(Kind::Points) => (
+            "The stack is neither backed up nor restored.",
+            "; its backups stay, and the next one begins a new lineage",
+        ),
+        Some(Kind::Policy) => {
+            ("No stack is backed up, and none gets further standbys.", ", and run `skep stack protect --default` again")
+        }
         Some(Kind::Logins) => ("Nodes pull images without the stored logins.", ", and run `skep registry login` again"),
         Some(Kind::SealingKey) => (
             "No encrypted secret can be opened.",

@@ -11,7 +11,10 @@ use super::about_volume;
 use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
-    let of_record = |record: &ClusterVolume| [target(overview, record), lease(overview, record), failover(record)];
+    let of_record = |record: &ClusterVolume| match super::speaks_for_stack(overview, record) {
+        true => [target(overview, record), lease(overview, record), failover(record)],
+        false => [target(overview, record), None, None],
+    };
     let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten();
     paused(overview).into_iter().chain(unrecorded(overview)).chain(of_records).collect()
 }
@@ -81,10 +84,24 @@ fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
 }
 
 fn failover(record: &ClusterVolume) -> Option<Finding> {
-    let (Failover { at, from }, name) = (record.failover.as_ref()?, record.name());
+    let (Failover { at, from, lost }, name) = (record.failover.as_ref()?, record.name());
+    let what = record
+        .gathered_with()
+        .map_or_else(|| format!("The volume {name}"), |stack| format!("The data of the stack {stack}"));
+    let time = |seconds: u64| jiff::Timestamp::from_second(seconds.try_into().unwrap_or_default()).unwrap_or_default();
+    let writes = lost.map_or_else(
+        || "may lack its last writes".to_owned(),
+        |lost| {
+            format!(
+                "lacks what {from} has written from {} until it stopped, at {} or before",
+                time(lost.from.0 / 1000),
+                time(lost.to.0.div_ceil(1000))
+            )
+        },
+    );
     Some(Finding {
         outcome: Outcome::Warning,
-        problem: format!("The volume {name} has failed over from {from}, and may lack its last writes"),
+        problem: format!("{what} has failed over from {from}, and {writes}"),
         cause: format!("When {from} is back, its data becomes the snapshot diverged-…, which has them."),
         advice: vec![
             Advice::command("Find the snapshot diverged-…, which has them", "skep volume snapshot ls"),

@@ -11,6 +11,9 @@ use super::{about_volume, volumes};
 use crate::overview::{NodeOverview, Overview};
 
 pub fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
+    if !super::speaks_for_stack(overview, record) {
+        return Vec::new();
+    }
     // Without its owner, no standby is placed or updated. An owner that is down has a finding of its own.
     let has_owner = overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
     let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
@@ -50,7 +53,7 @@ fn missing(record: &ClusterVolume) -> Option<Finding> {
     let (name, wanted, present) = (record.name(), record.protection().standbys, record.standbys.len());
     let has = if present == 0 { "no standby".to_owned() } else { format!("{present} of {wanted} standbys") };
     let why = if record.is_busy() { "none is placed while it is moved or restored" } else { "no suitable node" };
-    (present < wanted).then(|| Finding {
+    (present < wanted && record.inherited.is_none()).then(|| Finding {
         outcome: Outcome::Failed,
         problem: format!("The volume {name} has {has}: {why}"),
         cause: format!(
@@ -105,7 +108,7 @@ fn down(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Optio
 fn no_backup(record: &ClusterVolume) -> Option<Finding> {
     let protection = record.protection();
     let has_backup = !protection.schedule.is_empty() || record.backups.as_ref().is_some_and(|all| all.last.is_some());
-    (protection.standbys > 0 && !has_backup).then(|| Finding {
+    (protection.standbys > 0 && !has_backup && record.inherited.is_none()).then(|| Finding {
         outcome: Outcome::Warning,
         problem: format!("The volume {} has a standby, but no backup", record.name()),
         cause: "A standby also copies mistakes, such as DROP TABLE. Only a backup has earlier data.".into(),

@@ -50,6 +50,8 @@ pub fn volume(name: &str, owner: &Node, labels: &[(&str, &str)]) -> ClusterVolum
         recovery_failure: None,
         has_own_labels: false,
         failover: None,
+        inherited: None,
+        folder: None,
     }
 }
 

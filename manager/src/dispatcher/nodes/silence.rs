@@ -15,6 +15,8 @@ use crate::rpc::tunnel::Reach;
 
 /// How long the leader suspects itself when most other nodes are silent, and when all are.
 const SUSPICION: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(300));
+/// How long a daemon that has announced its restart may be away.
+const RESTART: Duration = Duration::from_secs(60);
 
 /// What the leader knows of its nodes' messages, for one term.
 #[derive(Debug)]
@@ -24,7 +26,7 @@ pub struct Silence {
     pub congestion: Congestion,
     /// Nodes that got more time after a probe. Each gets it once.
     reprieved: HashSet<NodeId>,
-    /// Since when the leader doubts the silence of each node because of the others'.
+    /// Since when the leader doubts the silence of each node because of the others', or of its restart.
     suspected: HashMap<NodeId, Instant>,
     /// Nodes that [`Self::is_newly_overdue`] has reported.
     overdue: HashSet<NodeId>,
@@ -108,6 +110,15 @@ impl Silence {
         }
         self.deadlines.set(node, now + grace);
         Verdict::Doubtful
+    }
+
+    /// Whether a node that has announced a restart of its daemon gets more time. If so, the next probe is due at `next`.
+    pub fn awaits_restart(&mut self, node: NodeId, reach: Reach, now: Instant, next: Instant) -> bool {
+        let waits = reach != Reach::Nothing && now < *self.suspected.entry(node).or_insert(now) + RESTART;
+        if waits {
+            self.deadlines.set(node, next);
+        }
+        waits
     }
 
     /// Judges the probe of a lost node whose host has answered so far: whether it still counts as answering. If so,

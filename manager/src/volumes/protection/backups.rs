@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use rand::RngCore;
-use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, SavedBackup, VERIFIED_PARTS, Verification};
+use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, Moment, VERIFIED_PARTS, Verification};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::protection::Hooks;
+use skep_proto::model::protection::{Hooks, Protection};
 use skep_proto::model::schedule::{Concurrency, Schedule};
-use skep_proto::model::transfer::{MoveFailure, TransferReport, TransferStage};
-use skep_proto::model::{ClusterVolume, Timestamp};
+use skep_proto::model::transfer::{TransferReport, TransferStage};
+use skep_proto::model::{ClusterVolume, Service, Timestamp};
 use skep_proto::text::clip;
 
-use super::{ProtectionError, Round, check_node, labels, restored, targets};
+use super::{ProtectionError, Round, check_node, inheritance, labels, restored, targets};
 use crate::cron::Calendar;
 use crate::placement::eviction::is_stopping;
 use crate::placement::location;
@@ -23,7 +23,6 @@ use crate::volumes::moves::request::MoveError;
 /// Tries for one scheduled time. The pause before each is longer by [`RETRY`].
 const ATTEMPTS: u32 = 3;
 const RETRY: Duration = Duration::from_secs(300);
-const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// `None` without a schedule.
 ///
@@ -40,28 +39,6 @@ pub fn next_run(history: &BackupHistory, calendar: &Calendar) -> Option<Timestam
     let failed = history.failure.as_ref().filter(|failure| !failure.requested && failure.attempts % ATTEMPTS != 0);
     let retry = failed.map(|failure| failure.at.after(RETRY * (failure.attempts % ATTEMPTS)));
     retry.into_iter().chain(calendar.first_after(history.decided_at)).min()
-}
-
-/// A damaged repository is read again the next day, since the target may only have been away.
-pub fn next_verification(history: &BackupHistory) -> Option<Timestamp> {
-    history.last.as_ref().map(|_| history.verified_at.after(if history.damage.is_empty() { 7 * DAY } else { DAY }))
-}
-
-/// Records the end of a backup. It may have failed after it had saved the data.
-pub fn conclude(
-    history: &mut BackupHistory,
-    saved: Option<SavedBackup>,
-    error: Option<&str>,
-    requested: bool,
-    now: Timestamp,
-) {
-    if history.last.is_none() && saved.is_some() {
-        history.verified_at = now;
-    }
-    history.last = saved.or(history.last.take());
-    let attempts = history.failure.as_ref().map_or(0, |failure| failure.attempts).saturating_add(u32::from(!requested));
-    history.failure =
-        error.map(|error| MoveFailure { reason: clip(error).into(), at: now, to: None, attempts, requested });
 }
 
 /// The name of the target for a volume's backups; empty for the only one.
@@ -118,21 +95,84 @@ fn prepare<'a>(
     let mut group = VolumeGroup::of(state, record);
     let plan = |record: &ClusterVolume| (record.protection().schedule, record.protection().target);
     group.records.retain(|other| other.id == record.id || (verification.is_none() && plan(other) == plan(record)));
-    for member in &group.records {
-        let volume = member.name().to_owned();
-        if member.is_busy() || member.backup_run.is_some() {
-            return Err(ProtectionError::Busy(volume));
-        }
-        if !super::is_unique(state, member) {
-            return Err(ProtectionError::SeveralCopies(volume));
-        }
-        let owner = location::owner(state, member).map_err(|why| MoveError::Lost { volume, why: why.to_string() })?;
-        state.nodes().lookup(owner).map_or(Ok(()), |node| check_node(node))?;
+    group.records.iter().try_for_each(|member| check_member(state, member))?;
+    let hooks = if verification.is_none() { hooks(group.services()) } else { Vec::new() };
+    let (target, (moment, stack, live)) = (targets::find(state, target)?.name.clone(), Default::default());
+    Ok((group.records, BackupRun { sequence, target, requested: false, verification, hooks, moment, stack, live }))
+}
+
+/// Adds to a scheduled run the other volumes of its stack that have the same schedule and can be saved now.
+fn add_siblings<'a>(state: &'a State, records: &mut Vec<&'a ClusterVolume>, run: &mut BackupRun) {
+    let plan = |record: &ClusterVolume| {
+        let stack =
+            record.users.iter().find_map(|user| inheritance::stack_of(state.services().named(&user.service)?))?;
+        let Protection { schedule, time_zone, capture, .. } = record.protection();
+        let is_able = !capture.is_live && state.nodes().get(record.owner)?.supports(Feature::StackProtection);
+        (is_able && record.backups.as_ref()?.scheduled_since.0 > 0).then_some((
+            stack,
+            schedule,
+            time_zone,
+            &targets::find(state, &target_of(state, record)).ok()?.name,
+        ))
+    };
+    // A retry is about one volume, whose failure must not keep the others from being saved.
+    let has_failed = |record: &ClusterVolume| record.backups.as_ref().is_some_and(|history| history.failure.is_some());
+    let own = plan(records[0]);
+    if own.is_none()
+        || has_failed(records[0])
+        || run.verification.is_some()
+        || !state.supports(Feature::StackProtection)
+    {
+        return;
     }
-    let services = group.services().filter(|_| verification.is_none()).map(|service| &service.spec.annotations);
-    let hooks = services.filter_map(|service| Hooks::read(&service.name, &service.labels).ok()?).collect();
-    let target = targets::find(state, target)?.name.clone();
-    Ok((group.records, BackupRun { sequence, target, requested: false, verification, hooks }))
+    for other in state.volumes().values() {
+        if plan(other) == own
+            && !has_failed(other)
+            && records.iter().all(|known| known.id != other.id)
+            && check_member(state, other).is_ok()
+        {
+            records.push(other);
+        }
+    }
+    (run.hooks, run.moment) =
+        (hooks(VolumeGroup { state, records: records.clone() }.services()), first_moment(records));
+}
+
+pub(super) fn check_member(state: &State, member: &ClusterVolume) -> Result<(), ProtectionError> {
+    let volume = member.name().to_owned();
+    if member.is_busy() || member.backup_run.is_some() {
+        return Err(ProtectionError::Busy(volume));
+    }
+    if !super::is_unique(state, member) {
+        return Err(ProtectionError::SeveralCopies(volume));
+    }
+    let owner = location::owner(state, member).map_err(|why| MoveError::Lost { volume, why: why.to_string() })?;
+    state.nodes().lookup(owner).map_or(Ok(()), |node| check_node(node))
+}
+
+/// The labels were checked when the services were stored.
+pub(super) fn hooks<'a>(services: impl Iterator<Item = &'a Service>) -> Vec<Hooks> {
+    services
+        .filter_map(|service| Hooks::read(&service.spec.annotations.name, &service.spec.annotations.labels).ok()?)
+        .collect()
+}
+
+pub(super) fn first_moment(records: &[&ClusterVolume]) -> Option<Moment> {
+    records.iter().any(|record| record.owner != records[0].owner).then_some(Moment::Preparing)
+}
+
+pub(super) fn begin(state: &State, record: &mut ClusterVolume, run: &BackupRun) {
+    remember_target(state, record, &run.target);
+    let lineage = &mut record.backups.get_or_insert_default().lineage;
+    if lineage.is_empty() && state.supports(Feature::Lineages) {
+        *lineage = format!("{}.{}", record.id, run.sequence);
+    }
+    record.backup_run = Some(run.clone());
+}
+
+/// Whether its stack backs it up.
+pub(super) fn is_part(record: &ClusterVolume) -> bool {
+    record.inherited.is_some() || record.folder.is_some()
 }
 
 /// The records of a run, by name.
@@ -158,8 +198,11 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
         return round.change(vec![record], |record| record.backups.clone_from(&history));
     }
     restored::check_may_write(state).ok()?;
-    let is_due = next_run(&history, &calendar?).is_some_and(|at| round.has_reached(at));
-    if !(is_due || next_verification(&history).is_some_and(|at| round.has_reached(at))) {
+    if calendar.is_none() && !is_part(record) {
+        return None;
+    }
+    let is_due = calendar.and_then(|calendar| next_run(&history, &calendar)).is_some_and(|at| round.has_reached(at));
+    if !(is_due || history.next_verification().is_some_and(|at| round.has_reached(at))) {
         return None;
     }
     let verification = (!is_due).then_some(Verification { part: history.next_part, parts: VERIFIED_PARTS });
@@ -168,19 +211,17 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
         history.decided_at = history.decided_at.max(if is_due { now } else { Timestamp(0) });
     };
     match prepare(state, record, &target_of(state, record), verification, round.epochs.next()) {
-        Ok((records, run)) => round.change(records, |record| {
-            decide(record);
-            remember_target(state, record, &run.target);
-            let lineage = &mut record.backups.get_or_insert_default().lineage;
-            if lineage.is_empty() && state.supports(Feature::Lineages) {
-                *lineage = format!("{}.{}", record.id, run.sequence);
-            }
-            record.backup_run = Some(run.clone());
-        }),
+        Ok((mut records, mut run)) => {
+            add_siblings(state, &mut records, &mut run);
+            round.change(records, |record| {
+                decide(record);
+                begin(state, record, &run);
+            })
+        }
         Err(error) if !is_due || matches!(error, ProtectionError::Busy(_)) => None,
         Err(error) => round.change(vec![record], |record| {
             decide(record);
-            conclude(record.backups.get_or_insert_default(), None, Some(&error.to_string()), false, now);
+            record.backups.get_or_insert_default().conclude(None, Some(&error.to_string()), false, now);
         }),
     }
 }
@@ -190,14 +231,29 @@ fn await_reports<'a>(round: &mut Round<'a>, run: &BackupRun) -> Option<()> {
     let (state, now) = (round.state, round.now);
     let records = members(state, run);
     let node = |record: &ClusterVolume| state.nodes().get(record.owner).filter(|node| !is_lost(node));
-    let report = |record: &ClusterVolume| node(record)?.description.transfer(record.name(), run.sequence);
+    let progress = |record: &ClusterVolume| node(record)?.description.transfer(record.name(), run.sequence);
+    let report = |record: &ClusterVolume| {
+        progress(record).filter(|report| matches!(report.stage, TransferStage::Done | TransferStage::Failed))
+    };
     let obstacle = records.iter().find_map(|record| match node(record) {
         None => Some(format!("node {} is down", record.owner_name)),
         Some(_) if is_stopping(record) => Some("the volume was moved or restored during the backup".into()),
         Some(_) => targets::check(state, &run.target).err().map(|error| error.to_string()),
     });
+    // A recovery point needs all its parts.
+    let failed = || {
+        records.iter().filter_map(|record| report(record)).find(|report| run.stack.is_some() && report.backup.is_none())
+    };
+    let obstacle = obstacle.or_else(|| Some(failed()?.error.clone()));
     if obstacle.is_none() && records.iter().any(|record| report(record).is_none()) {
-        return None;
+        let stages = records.iter().map(|record| Some(progress(record)?.stage)).collect::<Option<Vec<_>>>()?;
+        let moment = match run.moment? {
+            Moment::Preparing => Moment::Freezing,
+            Moment::Freezing if !stages.contains(&TransferStage::CaughtUp) => Moment::Thawing,
+            Moment::Freezing | Moment::Thawing => return None,
+        };
+        return round
+            .change(records, |record| record.backup_run = Some(BackupRun { moment: Some(moment), ..run.clone() }));
     }
     let obstacle = obstacle.unwrap_or_default();
     round.change(records, |record| end(record, report(record), &obstacle, now))
@@ -213,7 +269,7 @@ fn end(record: &mut ClusterVolume, report: Option<&TransferReport>, obstacle: &s
     };
     let history = record.backups.get_or_insert_default();
     let Some(verification) = run.verification else {
-        return conclude(history, report.and_then(|report| report.backup.clone()), error, run.requested, now);
+        return history.conclude(report.and_then(|report| report.backup.clone()), error, run.requested, now);
     };
     history.verified_at = now;
     history.damage = clip(error.unwrap_or_default()).to_owned();

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
-use skep_proto::model::standby::{LEASE_WAIT, Standby, StandbyCopy};
+use skep_proto::model::standby::{LEASE, LEASE_WAIT, Standby, StandbyCopy};
 use skep_proto::model::transfer::{MovePhase, TransferStage};
-use skep_proto::model::{ClusterVolume, NodeId, NodeState};
+use skep_proto::model::volume::LostSpan;
+use skep_proto::model::{ClusterVolume, NodeId, NodeState, Timestamp};
 use skep_proto::text::clip;
 
 use super::recovery::{self, Step};
@@ -18,6 +20,8 @@ use crate::volumes::group::{VolumeGroup, is_lost};
 
 /// How long a usable copy waits for the reports of other standbys, beyond their grants.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
+/// How long a failover waits for a node that has shut down in order. It has writes that its standby lacks.
+const REBOOT: Duration = Duration::from_secs(300);
 
 pub(super) fn request(
     state: &State,
@@ -50,7 +54,7 @@ pub(super) fn may_run(state: &State, record: &ClusterVolume) -> bool {
 }
 
 /// A move whose last pass may still complete comes first: it loses nothing.
-fn can_begin(records: &[&ClusterVolume]) -> bool {
+pub(super) fn can_begin(records: &[&ClusterVolume]) -> bool {
     records.iter().all(|record| {
         record.recovery.is_none()
             && record.moving.as_ref().is_none_or(|moving| moving.phase == MovePhase::Waiting)
@@ -58,19 +62,20 @@ fn can_begin(records: &[&ClusterVolume]) -> bool {
     })
 }
 
-/// Whether an automatic failover of the record depends on tasks now.
+/// Whether an automatic failover or a last round of the record depends on tasks now.
 pub(super) fn is_considered(state: &State, record: &ClusterVolume) -> bool {
-    record.is_leased && working_owner(state, record).is_none()
+    working_owner(state, record).map_or(record.is_leased, |owner| owner.is_shutting_down())
 }
 
 /// A failover loses the last writes, so it begins only if a task would run afterwards.
 pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
-    let is_due = is_considered(state, record)
+    let is_due = record.is_leased
+        && working_owner(state, record).is_none()
         && record.recovery_failure.as_ref().is_none_or(|failure| failure.requested)
         && state.nodes().get(record.owner).is_none_or(|owner| {
             // A node that is up has lost the data, unless its list of volumes is older than the record.
-            is_lost(owner)
+            (is_lost(owner) && (!owner.is_shutting_down() || round.has_reached(owner.meta.updated_at.after(REBOOT))))
                 || (owner.state == NodeState::Ready && round.has_reached(record.meta.updated_at.after(REPORTED_WITHIN)))
         });
     let records = is_due.then(|| standbys::members(state, record)).filter(|records| can_begin(records))?;
@@ -117,7 +122,7 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
             Err(why) => refusals.push(format!("on node {}: {why}", node.description.hostname)),
         }
     }
-    let Some((.., newest)) = usable.into_iter().min() else {
+    let Some((_, age, newest)) = usable.into_iter().min() else {
         let why = if refusals.is_empty() { "their nodes were removed".to_owned() } else { refusals.join("; ") };
         return (!awaited).then(|| Step::Fail(format!("no standby can take over: {why}")));
     };
@@ -133,7 +138,13 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
         round.plan.recheck(round.now.after(wait + Duration::from_millis(1)));
         return None;
     }
-    Some(Step::Replace(newest))
+    // The age was measured after the failover began, and the owner's lease has ended before the wait for it.
+    let before = |at: Timestamp, time: Duration| Timestamp(at.0.saturating_sub(Timestamp(0).after(time).0));
+    let lost = LostSpan {
+        from: before(recovery.since, age),
+        to: before(round.now, LEASE_WAIT.saturating_sub(LEASE + LEASE / 10)),
+    };
+    Some(Step::Replace(newest, state.supports(Feature::StackProtection).then_some(lost)))
 }
 
 /// The age of a copy that may take over, or why it may not.
@@ -154,7 +165,11 @@ fn check_copy(
         ));
     }
     // An operator comes later than the planner, and a node writes nothing while it is off.
-    let owner = round.state.nodes().get(first.owner).filter(|owner| recovery.requested && is_lost(owner));
+    let owner = round
+        .state
+        .nodes()
+        .get(first.owner)
+        .filter(|owner| (recovery.requested || owner.is_shutting_down()) && is_lost(owner));
     let loss = age.saturating_sub(owner.map_or(Duration::ZERO, |owner| recovery.since.since(owner.meta.updated_at)));
     if loss > standbys::strictest(records).max_loss && !recovery.accepts_loss {
         let seconds = loss.as_secs();

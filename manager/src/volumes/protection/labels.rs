@@ -71,7 +71,16 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) 
     }
     record.settings.retain(|_, value| !value.is_empty());
     normalise(&mut record.settings, Object::Volume);
-    let protection = read(&record.protection_labels()).map_err(ProtectionError::Invalid)?;
+    let mut labels = record.protection_labels();
+    if !record.own_labels().contains_key(FAILOVER_LABEL) {
+        labels.remove(FAILOVER_LABEL);
+    }
+    if record.folder.is_some() {
+        return Err(ProtectionError::Invalid(format!(
+            "{name} is a path of a node: `skep stack protect` has its settings"
+        )));
+    }
+    let protection = read(&labels).map_err(ProtectionError::Invalid)?;
     // A lease would freeze its containers for nothing. The record of a new task's volume may come a moment later.
     let is_mounted = || {
         let mut rows = state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node));

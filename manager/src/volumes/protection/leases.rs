@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skep_proto::model::recovery::LastRound;
 use skep_proto::model::standby::LEASE_WAIT;
 use skep_proto::model::{ClusterVolume, NodeId};
 use tokio::time::Instant;
@@ -36,7 +37,9 @@ impl Grants {
         // The state is read under the lock: a planner that has seen a failover then also sees every grant before it.
         let mut times = self.times();
         let state = store.view();
-        let may_write = |record: &ClusterVolume| record.recovery.as_ref().is_none_or(|r| r.to == Some(node));
+        let may_write = |record: &ClusterVolume| {
+            record.recovery.as_ref().is_none_or(|r| r.to == Some(node) || r.last_round == Some(LastRound::Stopping))
+        };
         if !volumes.iter().all(|name| state.volume_on(name, node).is_some_and(|record| may_write(record))) {
             return false;
         }

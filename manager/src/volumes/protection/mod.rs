@@ -6,10 +6,13 @@
 mod adoption;
 pub mod backups;
 pub mod failover;
+mod inheritance;
 pub mod labels;
+pub mod last_round;
 pub mod leases;
 pub(super) mod orders;
 mod own_labels;
+pub mod points;
 pub mod recovery;
 pub mod restore;
 pub mod restored;
@@ -133,7 +136,10 @@ impl Planner for Protector {
                 true
             }
             // The mark of a restore may have been removed.
-            Kind::Document => state.documents().at(object.handle).is_none() && state.volumes().handles() > 0,
+            Kind::Document => {
+                state.documents().at(object.handle).is_none_or(|document| inheritance::depends_on(document))
+                    && state.volumes().handles() > 0
+            }
             Kind::Node | Kind::Cluster if restored::mark(state).is_some() => true,
             kind => matches!(kind, Kind::Node | Kind::Cluster | Kind::ClusterVolume) && state.volumes().handles() > 0,
         });
@@ -161,6 +167,10 @@ pub fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Durat
     let mut round = Round { state, now: env.now, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };
     adoption::adopt(&mut round);
     restored::end_if_real(&mut round);
+    // Standbys are placed only for whole stacks.
+    if !awaits_nodes && inheritance::pass_on(&mut round) {
+        return round.plan;
+    }
     for record in state.volumes().values() {
         if round.changed.len() >= ROUND {
             break;
@@ -196,6 +206,7 @@ pub fn locate(
 
 fn is_protected(record: &ClusterVolume) -> bool {
     !(record.labels.is_empty() && record.settings.is_empty() && record.standbys.is_empty())
+        || record.inherited.is_some()
         || record.backups.is_some()
         || record.backup_run.is_some()
         || record.recovery.is_some()
@@ -258,6 +269,9 @@ impl<'a> Round<'a> {
             return recovered;
         }
         own_labels::forget_removed(self, record)
+            .or_else(|| points::forget_folder(self, record))
+            .or_else(|| last_round::begin_if_due(self, record))
+            .or_else(|| inheritance::gather(self, record))
             .or_else(|| standbys::place(self, record))
             .or_else(|| failover::begin_if_due(self, record))
             .or_else(|| backups::advance(self, record))

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use skep_proto::model::backup::{BackupOrder, FolderClient, OrderedBackup, Place, ServedFolder, repository_of};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::recovery::RestoreOrder;
+use skep_proto::model::recovery::{LastRound, RestoreOrder};
 use skep_proto::model::repository::Retention;
+use skep_proto::model::stack::points::PART_LINEAGE;
 use skep_proto::model::standby::{PrimaryOrder, Standby, StandbyOrder, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, VolumeOrders};
 use skep_proto::model::{ClusterVolume, NodeId};
@@ -29,7 +30,9 @@ pub fn add(state: &State, node: NodeId, orders: &mut VolumeOrders) {
             let members = backups::members(state, run);
             runs.entry(members[0].id).or_insert(members);
         }
-        if is_own && record.backups.as_ref().is_some_and(|history| history.scheduled_since.0 > 0) {
+        if is_own
+            && record.backups.as_ref().is_some_and(|history| history.scheduled_since.0 > 0 || backups::is_part(record))
+        {
             orders.scheduled.push(record.name().to_owned());
         }
         orders.restores.extend(restore_order(state, record, node));
@@ -53,6 +56,10 @@ fn names(records: &[&ClusterVolume]) -> Vec<String> {
     records.iter().map(|record| record.name().to_owned()).collect()
 }
 
+fn path(record: &ClusterVolume) -> Option<String> {
+    record.folder.as_ref().map(|folder| folder.path.clone())
+}
+
 fn primary_order(state: &State, records: &[&ClusterVolume]) -> PrimaryOrder {
     let known = |standby: &Standby| Some(StandbyPeer { peer: peer(state, standby.node)?, epoch: standby.epoch });
     PrimaryOrder {
@@ -65,13 +72,21 @@ fn primary_order(state: &State, records: &[&ClusterVolume]) -> PrimaryOrder {
 
 fn standby_order(state: &State, records: Vec<&ClusterVolume>, standby: Standby) -> StandbyOrder {
     let first = records[0];
-    let failover = first.recovery.as_ref().filter(|recovery| recovery.origin.is_none());
+    let last_round = first
+        .recovery
+        .as_ref()
+        .filter(|recovery| recovery.to == Some(standby.node))
+        .and_then(|recovery| recovery.last_round);
+    let failover = first.recovery.as_ref().filter(|recovery| {
+        recovery.origin.is_none() && (recovery.last_round.is_none() || last_round == Some(LastRound::Sent))
+    });
     StandbyOrder {
         volumes: names(&records),
         epoch: standby.epoch,
         owner: peer(state, first.owner),
         interval: standbys::strictest(&records).interval,
         is_leased: first.is_leased,
+        last_round: (last_round == Some(LastRound::Sending)).then_some(first.epoch),
         fence: failover.map(|_| first.epoch),
         is_promoted: failover.is_some_and(|failover| failover.to == Some(standby.node)),
         images: VolumeGroup { state, records }.images(),
@@ -87,15 +102,22 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
         let lineage = record.backups.as_ref().filter(|_| expires).map(|history| history.lineage.clone());
         let lineage = lineage.unwrap_or_default();
         let keep = if lineage.is_empty() { Retention::default() } else { record.protection().keep };
-        let (name, labels) = (record.name().to_owned(), record.protection_labels());
-        Some(OrderedBackup { name, repository, keep, lineage, labels })
+        let lineage = if run.stack.is_some() { PART_LINEAGE.to_owned() } else { lineage };
+        let (name, labels, folder) = (record.name().to_owned(), record.own_labels(), path(record));
+        let is_live = run.stack.is_some() && (run.live.contains(&name) || record.protection().capture.is_live);
+        Some(OrderedBackup { name, repository, keep, lineage, labels, folder, is_live })
     };
-    let captures = records.iter().map(|record| record.protection().capture);
+    // A path has no labels. A policy that cannot be read is a finding.
+    let of_stack = || Some(super::inheritance::policy(state, run.stack.as_ref()?).ok()??.protection());
+    let captures = records.iter().map(
+        |record| if record.folder.is_some() { of_stack().unwrap_or_default() } else { record.protection() }.capture,
+    );
     Some(BackupOrder {
         sequence: run.sequence,
         volumes: records.iter().filter(|record| record.owner == node).map(volume).collect::<Option<_>>()?,
         verification: run.verification,
         hooks: run.hooks.clone(),
+        moment: run.moment,
         capture: captures.min_by_key(|capture| (capture.is_live, capture.max_pause))?,
     })
 }
@@ -111,6 +133,7 @@ fn restore_order(state: &State, record: &ClusterVolume, node: NodeId) -> Option<
         origin,
         repository,
         is_last: recovery.is_last,
+        folder: path(record),
     })
 }
 

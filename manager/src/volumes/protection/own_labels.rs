@@ -2,8 +2,9 @@
 
 use rand::RngCore;
 use skep_proto::model::backup::BackupHistory;
+use skep_proto::model::protection::Protection;
 use skep_proto::model::volume::VolumeLabels;
-use skep_proto::model::{ClusterVolume, Node, NodeState, VolumeId};
+use skep_proto::model::{ClusterVolume, Labels, Node, NodeState, VolumeId};
 
 use super::{ROUND, Round};
 use crate::store::{Change, Group};
@@ -21,7 +22,7 @@ pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn RngCore) {
             }
             let set = |record: &mut ClusterVolume| (record.labels, record.has_own_labels) = (labels.clone(), true);
             if let Some(record) = state.volume_on(name, node.id) {
-                is_unset(record).then(|| round.change(vec![record], set));
+                is_unset(record, labels).then(|| round.change(vec![record], set));
                 continue;
             }
             let is_elsewhere = |other: &Node| other.id != node.id && other.description.has_volume(name);
@@ -40,12 +41,13 @@ pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn RngCore) {
 
 /// A volume keeps the labels of the service that has created it. A history or an epoch shows that they had their effect,
 /// and were removed since.
-fn is_unset(record: &ClusterVolume) -> bool {
+fn is_unset(record: &ClusterVolume, labels: &Labels) -> bool {
+    let is_restored = record.backups.is_some() && !Protection::of(labels).schedule.is_empty();
     record.labels.is_empty()
         && record.settings.is_empty()
         && record.backups.as_ref().is_none_or(is_only_target)
         && !record.is_busy()
-        && (record.epoch == 0 || record.users.is_empty())
+        && (record.epoch == 0 || record.users.is_empty() || is_restored)
 }
 
 /// As a restore leaves it.

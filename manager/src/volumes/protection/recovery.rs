@@ -11,13 +11,13 @@
 use std::time::Duration;
 
 use skep_proto::model::feature::Feature;
-use skep_proto::model::recovery::{Recovery, RecoveryRequest};
+use skep_proto::model::recovery::{LastRound, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::{Leftover, MoveFailure, TransferStage};
-use skep_proto::model::volume::Failover;
+use skep_proto::model::volume::{Failover, LostSpan};
 use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
 use skep_proto::text::clip;
 
-use super::{ProtectionError, Round, check_managers, failover, labels, restore, targets, working_owner};
+use super::{ProtectionError, Round, check_managers, failover, labels, last_round, restore, targets, working_owner};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::epochs::Epochs;
@@ -28,7 +28,9 @@ const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
 
 pub(super) enum Step {
     /// Into the last phase, on that node.
-    Replace(NodeId),
+    Replace(NodeId, Option<LostSpan>),
+    /// Into the next phase of a last round.
+    Enter(LastRound),
     Commit(NodeId),
     /// Nobody waits for the result: the owner is back, or no task needs the volumes.
     Withdraw,
@@ -53,7 +55,10 @@ pub fn request(
     if request.acknowledge {
         let record = labels::find_only(state, name, env.rng)?;
         record.failover.as_ref().ok_or_else(|| ProtectionError::NoFailover(name.to_owned()))?;
-        return Ok(Group::of(Change::update(&ClusterVolume { failover: None, ..record })));
+        let together =
+            state.volumes().values().filter(|other| (other.owner, &other.failover) == (record.owner, &record.failover));
+        return Ok(VolumeGroup { state, records: together.map(|other| &**other).collect() }
+            .change(|record| record.failover = None));
     }
     if request.origin.is_some() {
         restore::request(state, name, request, node, env)
@@ -75,7 +80,19 @@ pub(super) fn requested(record: &ClusterVolume, request: &RecoveryRequest, now: 
 
 pub(super) fn automatic(record: &ClusterVolume, since: Timestamp) -> Recovery {
     let (group, origin, to) = (record.id, None, None);
-    Recovery { group, origin, to, is_last: false, since, requested: false, accepts_loss: false, is_node_off: false }
+    Recovery {
+        group,
+        origin,
+        to,
+        is_last: false,
+        since,
+        requested: false,
+        accepts_loss: false,
+        is_node_off: false,
+        last_round: None,
+        held_for: None,
+        lost: None,
+    }
 }
 
 /// It also ends a move that waits for the owner.
@@ -108,9 +125,12 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     let Some(recovery) = &record.recovery else { return forget_failure(round, record) };
     let (state, now) = (round.state, round.now);
     let records = members(state, recovery);
-    let step = match recovery.to {
-        Some(to) => judge(state, &records, recovery, to),
-        None => failover::judge(round, &records, recovery),
+    let step = match (recovery.to, recovery.last_round) {
+        (Some(to), Some(phase @ (LastRound::Stopping | LastRound::Sending))) => {
+            last_round::judge(state, &records, to, phase)
+        }
+        (Some(to), Some(LastRound::Sent) | None) => judge(state, &records, recovery, to),
+        (None, _) => failover::judge(round, &records, recovery),
     }?;
     let epoch = round.epochs.next();
     round.change(records, |record| take(state, record, &step, epoch, now))
@@ -123,7 +143,8 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
     };
     let (first, hostname) = (records[0], &node.description.hostname);
     let report = node.description.transfer(first.name(), first.epoch);
-    let has_all = || records.iter().all(|record| !node.description.lacks_volume(record.name()));
+    let has_all =
+        || records.iter().all(|record| record.folder.is_some() || !node.description.lacks_volume(record.name()));
     match report.map(|report| (report.stage, clip(&report.error))) {
         Some((TransferStage::Received, _)) if recovery.is_last && has_all() => return Some(Step::Commit(to)),
         Some((TransferStage::Failed, error)) => return Some(Step::Fail(format!("node {hostname}: {error}"))),
@@ -140,24 +161,32 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
     if let Some(Err(error)) = target.map(|target| targets::check(state, target)) {
         return Some(Step::Fail(error.to_string()));
     }
-    report.is_some_and(|report| report.stage == TransferStage::CaughtUp).then_some(Step::Replace(to))
+    report
+        .is_some_and(|report| report.stage == TransferStage::CaughtUp && recovery.held_for.is_none())
+        .then_some(Step::Replace(to, None))
 }
 
 /// `epoch` is a new one.
 pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch: u64, now: Timestamp) {
     let Some(recovery) = record.recovery.take() else { return };
     let leftover = |node, keep, has_diverged| Leftover { node, epoch: record.epoch, keep, has_diverged };
-    let elsewhere = recovery.to.filter(|to| *to != record.owner);
+    // Until a last round is sent, its standby only copies.
+    let has_new_data = recovery.last_round.is_none_or(|phase| phase == LastRound::Sent);
+    let elsewhere = recovery.to.filter(|to| has_new_data && *to != record.owner);
     let reason = match step {
-        Step::Replace(to) => {
-            record.recovery = Some(Recovery { to: Some(*to), is_last: true, ..recovery });
+        Step::Enter(phase) => {
+            record.recovery = Some(Recovery { last_round: Some(*phase), ..recovery });
+            return;
+        }
+        Step::Replace(to, lost) => {
+            record.recovery = Some(Recovery { to: Some(*to), is_last: true, lost: *lost, ..recovery });
             return;
         }
         Step::Commit(to) => {
-            record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, true)));
+            record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, recovery.last_round.is_none())));
             record.interrupted = true;
             if !recovery.requested && state.supports(Feature::Lineages) {
-                record.failover = Some(Failover { at: now, from: record.owner_name.clone() });
+                record.failover = Some(Failover { at: now, from: record.owner_name.clone(), lost: recovery.lost });
             }
             if let Some(origin) =
                 recovery.origin.filter(|origin| origin.volume == record.name() && !origin.target.is_empty())

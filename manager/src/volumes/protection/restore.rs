@@ -5,7 +5,7 @@ use skep_proto::model::backup::{RepositoryAccess, repository_of};
 use skep_proto::model::protection::{Protection, is_name};
 use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::MovePhase;
-use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, VolumeId};
+use skep_proto::model::{ClusterVolume, Node, NodeId, Service, ServiceMode, Timestamp, VolumeId};
 
 use super::recovery::Step;
 use super::{ProtectionError, Round, check_node, failover, labels, recovery, targets, working_owner};
@@ -31,7 +31,17 @@ pub(super) fn request(
     node: Option<&Node>,
     env: &mut Env<'_>,
 ) -> Result<Group, ProtectionError> {
-    let (now, rng) = (env.now, &mut *env.rng);
+    begin(state, &record_for(state, name, request, node, env.rng)?, request, node, None, env.now)
+}
+
+/// A new one if no node has the volume.
+pub(super) fn record_for(
+    state: &State,
+    name: &str,
+    request: &RecoveryRequest,
+    node: Option<&Node>,
+    rng: &mut dyn RngCore,
+) -> Result<ClusterVolume, ProtectionError> {
     let origin = request.origin.clone().unwrap_or_default();
     let is_latest = origin.name.is_empty() && !origin.target.is_empty();
     if !(is_name(name) && name.len() > 1 && is_name(&origin.volume) && (is_latest || is_name(&origin.name))) {
@@ -39,25 +49,35 @@ pub(super) fn request(
         return Err(ProtectionError::Invalid(text.into()));
     }
     repository(state, &origin)?;
-    let record = match moves::find(state, name, None, rng) {
+    Ok(match moves::find(state, name, None, rng) {
         Err(MoveError::Unknown(_)) => {
             let node = node.map_or_else(|| any_node(state, &mut Targets::new(state, state.now()), &[]), Ok)?;
             new_record(VolumeId::random(rng), name, node)
         }
         Err(MoveError::SeveralCopies { .. }) if node.is_some() => moves::find(state, name, node, rng)?,
         found => found?,
-    };
+    })
+}
+
+pub(super) fn begin(
+    state: &State,
+    record: &ClusterVolume,
+    request: &RecoveryRequest,
+    node: Option<&Node>,
+    held_for: Option<String>,
+    now: Timestamp,
+) -> Result<Group, ProtectionError> {
     let is_moving = record.moving.as_ref().is_some_and(|moving| moving.phase != MovePhase::Waiting);
     // An automatic failover waits for its standbys for ever, and they may be lost too.
     let waiting = record.recovery.as_ref().filter(|recovery| !recovery.requested && !recovery.is_last);
     let is_recovering = record.recovery.is_some() && waiting.is_none();
-    if is_moving || is_recovering || (record.moving.is_some() && !failover::may_run(state, &record)) {
-        return Err(ProtectionError::Busy(name.to_owned()));
+    if is_moving || is_recovering || (record.moving.is_some() && !failover::may_run(state, record)) {
+        return Err(ProtectionError::Busy(record.name().to_owned()));
     }
-    let to = destination(state, &record, request, node)?;
-    let recovery = Recovery { to: Some(to), ..recovery::requested(&record, request, now) };
+    let to = destination(state, record, request, node)?;
+    let recovery = Recovery { to: Some(to), held_for, ..recovery::requested(record, request, now) };
     let epoch = Epochs::of(state).next();
-    let records = waiting.map_or_else(|| vec![&record], |waiting| recovery::members(state, waiting));
+    let records = waiting.map_or_else(|| vec![record], |waiting| recovery::members(state, waiting));
     Ok(VolumeGroup { state, records }.change(|member| {
         recovery::take(state, member, &Step::Fail("a restore has taken its place".into()), epoch, now);
         if member.id == record.id {

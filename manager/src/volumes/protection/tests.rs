@@ -1,6 +1,8 @@
 mod failover;
 mod lineage;
 mod ownership;
+mod shutdown;
+mod stacks;
 
 use std::time::Duration;
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::digest::Digest;
+use skep_proto::model::stack::policy::Policy;
 
 use super::variables::VariableUse;
 use super::{Field, Observed, Plan, Step, Wanted};
@@ -29,6 +30,9 @@ pub struct Directives {
     /// The builds of a deployment from git, by service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Built>,
+    /// `x-protect`. Without it the stack keeps its policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Policy>,
 }
 
 /// What follows the end of a service's container.

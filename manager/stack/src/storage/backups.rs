@@ -13,6 +13,7 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::repository::check_latest;
+use skep_proto::model::stack::points::PART_LINEAGE;
 use skep_proto::model::stack::storage::{SLOT, Storage};
 use skep_proto::quantity::{bytes, count};
 
@@ -57,6 +58,12 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
         let option = format!("skep volume restore {} --target {} --from", quote(volume), quote(target));
         if let Err(why) = check_latest(all.last(), &damaged, &option) {
             return Some((volume.to_owned(), format!("the target {target} has backups of the volume {volume}; {why}")));
+        }
+        if all.last()?.lineage == PART_LINEAGE {
+            let what = format!(
+                "the target {target} has it in backups of a stack: `skep stack backups` lists them, and `skep stack restore` brings one back"
+            );
+            return Some((volume.to_owned(), what));
         }
         let (number, size) = (count(all.len(), "backup"), bytes(all.last()?.size));
         // By then the latest may be one of the empty volume.

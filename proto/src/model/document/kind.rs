@@ -10,6 +10,7 @@ use super::records::{
 use super::{Document, Stored, Unreadable};
 use crate::model::certificate::{AcmeAccount, CertificateRecord};
 use crate::model::follow::Follow;
+use crate::model::image_transfer::LocalImages;
 use crate::model::kube::applied::AppliedPods;
 use crate::model::kube::data;
 use crate::model::kube::namespace::Namespace;
@@ -18,6 +19,8 @@ use crate::model::registry_auth::Logins;
 use crate::model::route::closed::ClosedRoute;
 use crate::model::route::ingress::IngressRoutes;
 use crate::model::stack::Stack;
+use crate::model::stack::points::Points;
+use crate::model::stack::policy::Policy;
 use crate::model::stack::release::Release;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,10 +32,13 @@ pub enum Kind {
     Claim,
     ClosedRoute,
     Follow,
+    Images,
     SessionKey,
     Logins,
     Namespace,
     Pod,
+    Points,
+    Policy,
     Problem,
     Release,
     Routes,
@@ -69,7 +75,7 @@ impl Stored for UndoOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 24] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
@@ -77,10 +83,13 @@ impl Kind {
         Self::Claim,
         Self::ClosedRoute,
         Self::Follow,
+        Self::Images,
         Self::SessionKey,
         Self::Logins,
         Self::Namespace,
         Self::Pod,
+        Self::Points,
+        Self::Policy,
         Self::Problem,
         Self::Release,
         Self::Routes,
@@ -112,6 +121,9 @@ impl Kind {
             Self::Logins => "logins.skep",
             Self::Namespace => "networks.skep",
             Self::Pod => "pods.skep",
+            Self::Images => "images.skep",
+            Self::Points => "points.skep",
+            Self::Policy => "policies.skep",
             Self::Problem => "problems.skep",
             Self::Release => "releases.skep",
             Self::Routes => "routes.skep",
@@ -160,6 +172,9 @@ impl Document {
             Some(Kind::SessionKey) => self.read::<SessionKey>().map(drop),
             Some(Kind::Namespace) => self.read::<Namespace>().map(drop),
             Some(Kind::Pod) => self.read::<PodRecord>().map(drop),
+            Some(Kind::Images) => self.read::<LocalImages>().map(drop),
+            Some(Kind::Points) => self.read::<Points>().map(drop),
+            Some(Kind::Policy) => self.read::<Policy>().map(drop),
             Some(Kind::Problem) => self.read::<WorkloadProblem>().map(drop),
             Some(Kind::Routes) => self.read::<IngressRoutes>().map(drop),
             Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),

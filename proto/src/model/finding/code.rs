@@ -165,14 +165,20 @@ codes! {
         StandbyDown(Volume): "warning",
         /// A volume has a standby, but no backup. A standby also copies `DROP TABLE`.
         StandbyWithoutBackup(Volume): "warning",
+        /// Data has neither a standby nor a backup on another node, or an image that no registry has is on one node.
+        DataHasOneCopy(Stack, Volume): "warning",
+        /// A protected stack lacks a standby for some of its data, or a backup target.
+        ProtectionIncomplete(Stack): "warning",
     }
     "Backups" {
         /// The last backup has failed.
-        BackupFailed(Volume, ManagerState): "failed; warning for one that you asked for",
+        BackupFailed(Volume, Stack, ManagerState): "failed; warning for one that you asked for",
         /// No backup has succeeded for the longest interval of the schedule and two hours.
-        BackupOverdue(Volume, ManagerState): "failed",
+        BackupOverdue(Volume, Stack, ManagerState): "failed",
         /// The backups are damaged, or the target was away when they were verified.
-        BackupVerificationFailed(Volume, ManagerState): "failed",
+        BackupVerificationFailed(Volume, Stack, ManagerState): "failed",
+        /// The last restore of a stack has failed within the past hour.
+        StackRestoreFailed(Stack): "warning",
         /// A volume has a schedule, but no target that exists.
         BackupTargetMissing(Volume): "failed",
         /// The target is on the volume's own node.

@@ -1,6 +1,8 @@
 //! An application: what outlives its services and its releases.
 
 pub mod files;
+pub mod points;
+pub mod policy;
 pub mod release;
 pub mod rights;
 pub mod storage;
@@ -8,6 +10,7 @@ pub mod variables;
 
 use serde::{Deserialize, Serialize};
 
+use self::policy::Policy;
 use self::rights::Rights;
 use self::storage::StackStorage;
 use self::variables::Variables;
@@ -25,6 +28,12 @@ pub struct Stack {
     pub variables: Variables,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rights: Rights,
+    /// `None` for the cluster's default. Like the record of the storage, it outlives `stack rm`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub protection: Option<Policy>,
+    /// The last `x-protect`. Only another one replaces what a command has set since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub protection_in_file: Option<Policy>,
 }
 
 /// The parts of a [`Stack`] that an apply replaces.
@@ -32,6 +41,8 @@ pub struct Stack {
 #[serde(default)]
 pub struct StackChange {
     pub storage: Option<StackStorage>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub protection: Option<Policy>,
 }
 
 impl Stored for Stack {
@@ -51,6 +62,9 @@ impl Stack {
     pub fn with(mut self, change: StackChange) -> Self {
         if let Some(storage) = change.storage {
             self.storage = storage;
+        }
+        if change.protection.is_some() && change.protection != self.protection_in_file {
+            (self.protection, self.protection_in_file) = (change.protection.clone(), change.protection);
         }
         self
     }

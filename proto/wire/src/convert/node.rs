@@ -1,13 +1,15 @@
 //! Nodes.
 
+use skep_proto::model::listener::Listener;
+use skep_proto::model::node::{Departure, ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
+use skep_proto::model::{Availability, Node, NodeDescription, NodeRole, NodeSpec, NodeState};
+
 use super::DecodeError;
 use super::error::At;
 use super::field::{Field, choice, record};
 use crate::objects as wire;
-use skep_proto::model::listener::Listener;
-use skep_proto::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
-use skep_proto::model::{Availability, Node, NodeDescription, NodeRole, NodeSpec, NodeState};
 
+choice!(Departure { Restart, Shutdown });
 record!(Node { id, meta, spec, index, description, state, message, address, manager });
 record!(NodeSpec { annotations, role, availability });
 choice!(NodeRole { Worker, Manager });
@@ -37,6 +39,7 @@ record!(NodeDescription {
     volume_labels,
     gateway_error,
     listeners,
+    departure,
 });
 record!(Listener { protocol, port, address, program });
 record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });

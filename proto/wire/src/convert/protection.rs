@@ -1,19 +1,22 @@
 //! Backups, standbys and recoveries of volumes.
 
-use super::DecodeError;
-use super::error::At;
-use super::field::{Field, message, record, required};
-use crate::objects as wire;
 use skep_proto::model::backup::{
-    BackupHistory, BackupOrder, BackupRun, BackupTarget, FolderClient, NodeFolder, OrderedBackup, Place,
+    BackupHistory, BackupOrder, BackupRun, BackupTarget, FolderClient, Moment, NodeFolder, OrderedBackup, Place,
     RepositoryAccess, SavedBackup, ServedFolder, StateBackups, Verification,
 };
 use skep_proto::model::protection::{Capture, Hooks};
-use skep_proto::model::recovery::{Origin, Recovery, RestoreOrder};
+use skep_proto::model::recovery::{LastRound, Origin, Recovery, RestoreOrder};
 use skep_proto::model::repository::{Bucket, Confidential, RepositoryKey, Retention};
 use skep_proto::model::standby::{PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
 use skep_proto::model::transfer::VolumeOrders;
 
+use super::DecodeError;
+use super::error::At;
+use super::field::{Field, choice, message, record, required};
+use crate::objects as wire;
+
+choice!(LastRound { Stopping, Sending, Sent });
+choice!(Moment { Preparing, Freezing, Thawing });
 record!(Capture { is_live, max_pause });
 record!(Hooks { service, container, before, dump, after, timeout });
 record!(Bucket { name, prefix, endpoint, region, access_key, secret_key, certificates });
@@ -24,21 +27,33 @@ record!(NodeFolder { node, hostname, path });
 record!(StateBackups { target, schedule, keep, history });
 record!(BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target });
 record!(SavedBackup { id, sequence, target, at, size, added });
-record!(BackupRun { sequence, target, requested, verification, hooks });
+record!(BackupRun { sequence, target, requested, verification, hooks, moment, stack, live });
 record!(Verification { part, parts });
 record!(RepositoryAccess { target, place, node_index, path, key });
-record!(BackupOrder { sequence, volumes, verification, hooks, capture });
-record!(OrderedBackup { name, repository, keep, lineage, labels });
+record!(BackupOrder { sequence, volumes, verification, hooks, capture, moment });
+record!(OrderedBackup { name, repository, keep, lineage, labels, folder, is_live });
 record!(ServedFolder { target, path, clients });
 record!(FolderClient { node, repository });
 record!(Standby { node, epoch });
 record!(PrimaryOrder { volumes, standbys, is_leased, max_pause });
 record!(StandbyPeer { peer, epoch });
-record!(StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted });
+record!(StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round });
 record!(StandbyCopy { epoch, age });
-record!(Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off });
+record!(Recovery {
+    group,
+    origin,
+    to,
+    is_last,
+    since,
+    requested,
+    accepts_loss,
+    is_node_off,
+    last_round,
+    held_for,
+    lost
+});
 record!(Origin { volume, target, name });
-record!(RestoreOrder { name, epoch, origin, repository, is_last });
+record!(RestoreOrder { name, epoch, origin, repository, is_last, folder });
 record!(VolumeOrders { volumes, primaries, standbys, backups, restores, folders, scheduled });
 
 impl From<&Confidential> for wire::Confidential {

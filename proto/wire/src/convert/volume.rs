@@ -1,13 +1,13 @@
 //! Records of volumes, and their moves.
 
-use super::field::{choice, record};
-use crate::objects as wire;
 use skep_proto::model::transfer::{
     AssignedVolume, Leftover, MoveFailure, MovePhase, TaskImage, TransferPeer, TransferReport, TransferStage,
     VolumeMove, VolumeRole,
 };
-use skep_proto::model::volume::{ClusterVolume, VolumeUser};
-use skep_proto::model::volume::{Failover, VolumeLabels};
+use skep_proto::model::volume::{ClusterVolume, Failover, Inherited, LostSpan, StackPath, VolumeLabels, VolumeUser};
+
+use super::field::{choice, record};
+use crate::objects as wire;
 
 record!(ClusterVolume {
     id,
@@ -32,8 +32,10 @@ record!(ClusterVolume {
     recovery_failure,
     has_own_labels,
     failover,
+    inherited,
+    folder,
 });
-record!(Failover { at, from });
+record!(Failover { at, from, lost });
 record!(VolumeLabels { name, labels });
 record!(VolumeUser { service, slot });
 record!(VolumeMove { group, to, phase, since, requested });
@@ -41,8 +43,11 @@ choice!(MovePhase { Waiting, Copying, Stopping });
 record!(MoveFailure { reason, at, to, attempts, requested });
 record!(Leftover { node, epoch, keep, has_diverged });
 record!(AssignedVolume { name, epoch, role, peer, is_last, images });
-choice!(VolumeRole { Own, Send, Receive, Retire, Discard, SetAside });
+choice!(VolumeRole { Own, Send, Receive, Retire, Discard, SetAside, Seal });
 record!(TransferPeer { node, index });
 record!(TaskImage { reference, auth, pull });
 record!(TransferReport { name, epoch, stage, error, copy, backup });
 choice!(TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done });
+record!(Inherited { stack, labels, is_gathered });
+record!(StackPath { stack, path });
+record!(LostSpan { from, to });

@@ -13,7 +13,9 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use skep_proto::model::feature::CLUSTER_VERSION;
+use skep_proto::model::node::Departure;
 use skep_proto::model::standby::LEASE_WAIT;
+use strike::Strike;
 use turmoil::Sim;
 
 use crate::machine::clock::WallClock;
@@ -24,7 +26,6 @@ use crate::situation::Situation;
 use crate::work::nodes;
 use crate::world::World;
 use crate::{sys, trace};
-use strike::Strike;
 
 /// Longer than a node that has booted waits for the managers.
 const LEADERLESS: Duration = Duration::from_secs(20);
@@ -69,6 +70,8 @@ pub enum Fault {
     ContainerLoss,
     /// All managers are killed. Meanwhile each worker reboots, or its containers crash.
     NoLeader,
+    /// A machine shuts down in order, and starts again.
+    Reboot,
 }
 
 /// A later step of a fault, usually its end.
@@ -122,9 +125,13 @@ impl Faults {
             Fault::Upgrade => {
                 one.version.store(CLUSTER_VERSION, Ordering::Relaxed);
                 strike.world.trouble(&one, strike.until);
-                one.terminate();
+                one.terminate(Departure::Restart);
                 // `swarm init` during the shutdown must be refused.
                 one.node().into_iter().for_each(|_| nodes::init(&one, false));
+            }
+            Fault::Reboot => {
+                let has_standby = |machine: &&Arc<Machine>| !machine.containers.disk.leased().is_empty();
+                strike.world.machines.iter().find(has_standby).unwrap_or(&one).terminate(Departure::Shutdown);
             }
             Fault::Pause => strike.set_pace(&one, Pace::Paused),
             Fault::Suspension => strike.set_pace(&one, Pace::Suspended),
@@ -180,6 +187,13 @@ impl Faults {
                 trace::note(format_args!("  {} loses power in a write, for {duration:.1?}", machine.name));
                 trace::reach(Situation::PowerLostInWrite);
                 self.strike(sim, world, rng, duration).power_off(&machine)?;
+            } else if machine.shuts_down() {
+                world.trouble(&machine, sys::elapsed() + Duration::from_secs(1));
+                if machine.has_stopped() || time == Duration::MAX {
+                    let duration = draw_duration(rng);
+                    trace::note(format_args!("  {} has shut down, for {duration:.1?}", machine.name));
+                    self.strike(sim, world, rng, duration).power_off(&machine)?;
+                }
             } else if machine.has_stopped() {
                 self.strike(sim, world, rng, Duration::ZERO).kill(&machine);
             }

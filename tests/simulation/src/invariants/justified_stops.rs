@@ -71,7 +71,9 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
     let service = task.service.and_then(|id| state.services().get(id)).filter(|service| !service.pending_delete);
     let Some(service) = service else { return true };
     let must_leave = match task.node.and_then(|id| state.nodes().get(id)) {
-        Some(node) => node.state == NodeState::Down || node.spec.availability == Availability::Drain,
+        Some(node) => {
+            node.state == NodeState::Down || node.is_shutting_down() || node.spec.availability == Availability::Drain
+        }
         // Its node was removed.
         None => task.status.state >= TaskState::Assigned,
     };

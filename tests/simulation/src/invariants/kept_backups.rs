@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 
 use super::Invariant;
-use crate::machine::copies::{sequences, take_expired};
+use crate::machine::bucket::{sequences, take_expired};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::trace;

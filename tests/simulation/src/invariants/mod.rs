@@ -7,6 +7,7 @@ pub mod convergence;
 mod justified_stops;
 mod kept_backups;
 mod known_networks;
+mod last_rounds;
 mod left_workers;
 mod log_matching;
 mod newest_snapshot;
@@ -27,6 +28,7 @@ mod sound_nodes;
 mod true_findings;
 mod update_parallelism;
 mod volumes;
+mod whole_points;
 
 use crate::machine::Machine;
 use crate::machine::containers::Deed;
@@ -57,6 +59,8 @@ pub trait Invariant {
 
 pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
+        Box::<whole_points::WholePoints>::default(),
+        Box::<last_rounds::LastRounds>::default(),
         Box::<one_leader::OneLeader>::default(),
         Box::<same_state::SameState>::default(),
         Box::new(one_owner::OneOwner),

@@ -49,7 +49,7 @@ impl Invariant for Releases {
         if state.tasks().any(|task| task.service_name.starts_with(STACK) && has_failed(task)) {
             self.last_failure = state.index();
         }
-        for document in state.documents().named_with_prefix(&Kind::Release.prefix()) {
+        for document in state.documents().named_with_prefix(&Kind::Release.path(STACK, "")) {
             let earlier = before.documents().get(document.id);
             if earlier.is_some_and(|earlier| earlier.meta.version == document.meta.version) {
                 continue;
@@ -130,7 +130,7 @@ pub fn have_verdicts(world: &World, state: &Observed, may_wait: bool) -> anyhow:
     if let Some(number) = lock(&world.ledger).releases.keys().next_back() {
         state.documents().named(&Release::path(STACK, *number)).with_context(|| format!("release {number} is lost"))?;
     }
-    for document in state.documents().named_with_prefix(&Kind::Release.prefix()) {
+    for document in state.documents().named_with_prefix(&Kind::Release.path(STACK, "")) {
         let release: Release = document.read()?;
         ensure!(may_wait || !release.state.is_open(), "release {} is {:?}", release.number, release.state);
     }

@@ -11,36 +11,31 @@ use skep_identity::Dialer;
 use skep_manager::rpc::Listener;
 use skep_network::config::PEERS_PORT;
 use skep_proto::model::NodeId;
-use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, ServedFolder};
+use skep_proto::model::backup::{BackupOrder, OrderedBackup, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::repository::{Backup, Catalog, Removal, Retention};
 use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
 use skep_volumes::TransferError;
-use skep_volumes::protection::StandbyGrants;
 use skep_volumes::protection::store::{CopyStore, Follower};
+use skep_volumes::protection::{Barrier, StandbyGrants};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-use super::lock;
 use super::net::Tcp;
 use super::volumes::{Content, Generation, Volumes, work};
+use super::{bucket, lock};
 use crate::sys;
 
 /// A process runs one seed.
 static ADDRESSES: Mutex<BTreeMap<NodeId, IpAddr>> = Mutex::new(BTreeMap::new());
-/// The backups of each volume, ascending.
-static BUCKET: Mutex<BTreeMap<String, Vec<(Backup, Content)>>> = Mutex::new(BTreeMap::new());
-/// Volume and sequence of the backups that have expired since the last look.
-static EXPIRED: Mutex<Vec<(String, u64)>> = Mutex::new(Vec::new());
-
 /// As the keepalive of a real connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const GRANT: u8 = 0;
+/// Plus the position of the volume in its group.
 const ROUND: u8 = 1;
 
-/// The volume and the standby of each offer, by epoch. A group has one volume here.
-type Offers = Arc<Mutex<BTreeMap<u64, (String, NodeId)>>>;
+/// The volumes and the standby of each offer, by epoch.
+type Offers = Arc<Mutex<BTreeMap<u64, (Vec<String>, NodeId)>>>;
 
 /// What one run of a daemon has.
 pub struct Copies {
@@ -48,7 +43,7 @@ pub struct Copies {
     caller: Caller,
     grants: StandbyGrants,
     offers: Offers,
-    fetched: Mutex<BTreeMap<u64, Content>>,
+    fetched: Mutex<BTreeMap<(String, u64), Content>>,
 }
 
 #[derive(Clone)]
@@ -88,8 +83,12 @@ impl Copies {
         if kind == GRANT {
             return self.grants.grant(epoch, caller).then_some(0);
         }
-        let (name, _) = lock(&self.offers).get(&epoch).filter(|(_, standby)| *standby == caller)?.clone();
-        Some(if let Content::Recovered(number) = self.disk.capture(&name).ok()? { number.into() } else { 0 })
+        let (names, _) = lock(&self.offers).get(&epoch).filter(|(_, standby)| *standby == caller)?.clone();
+        Some(if let Content::Recovered(number) = self.disk.capture(names.get(usize::from(kind - ROUND))?).ok()? {
+            number.into()
+        } else {
+            0
+        })
     }
 }
 
@@ -142,7 +141,7 @@ impl CopyStore for Copies {
     }
 
     fn offer_rounds(&self, volumes: &[String], standby: StandbyPeer, _: Duration) -> Box<dyn Send> {
-        lock(&self.offers).insert(standby.epoch, (volumes[0].clone(), standby.peer.node));
+        lock(&self.offers).insert(standby.epoch, (volumes.to_vec(), standby.peer.node));
         Box::new(Offer(Arc::clone(&self.offers), standby.epoch))
     }
 
@@ -164,7 +163,7 @@ impl CopyStore for Copies {
         Ok(Box::new(Rounds {
             disk: self.disk.clone(),
             caller: self.caller.clone(),
-            name: volumes[0].clone(),
+            names: volumes.to_vec(),
             epoch,
             owner,
         }))
@@ -174,23 +173,35 @@ impl CopyStore for Copies {
         work(500).await;
         let copy =
             |generation: &Generation| StandbyCopy { epoch: generation.epoch, age: sys::elapsed() - generation.at };
-        Ok(self.disk.standbys().get(&volumes[0]).map(copy))
+        let all = self.disk.standbys();
+        Ok(volumes
+            .iter()
+            .map(|name| all.get(name))
+            .min_by_key(|generation| generation.map(|own| own.at))
+            .flatten()
+            .map(copy))
     }
 
     async fn promote(&self, volumes: &[String], epoch: u64) -> Result<(), TransferError> {
         work(1500).await;
-        // Without a complete generation, the invariant sees a torn copy.
-        let take = || self.disk.standbys().remove(&volumes[0]).map_or(Content::Torn, |generation| generation.content);
-        let is_done = self.disk.replace(&volumes[0], epoch, take).await;
-        is_done.then_some(()).ok_or_else(|| TransferError::Permanent("the volume is in use".into()))
+        for name in volumes {
+            // Without a complete generation, the invariant sees a torn copy.
+            let take = || self.disk.standbys().remove(name).map_or(Content::Torn, |generation| generation.content);
+            if !self.disk.replace(name, epoch, take).await {
+                return Err(TransferError::Permanent("the volume is in use".into()));
+            }
+        }
+        Ok(())
     }
 
-    async fn back_up(&self, order: &BackupOrder) -> Vec<TransferReport> {
+    async fn back_up(&self, order: &BackupOrder, barrier: Barrier) -> Vec<TransferReport> {
         work(3000).await;
+        barrier.all_prepared().await;
+        let began = sys::elapsed();
+        let is_together = tokio::time::timeout(order.capture.max_pause, barrier.all_frozen()).await.is_ok();
         let save = |volume: &OrderedBackup| match self.disk.capture(&volume.name) {
-            Ok(content) if rand::random_ratio(7, 8) => {
-                store(volume, order.sequence, content);
-                let backup = Some(SavedBackup { sequence: order.sequence, ..SavedBackup::default() });
+            Ok(content) if is_together && rand::random_ratio(7, 8) => {
+                let backup = Some(bucket::save_volume(volume, order.sequence, content, began..=sys::elapsed()));
                 TransferReport { backup, ..TransferReport::new(&volume.name, order.sequence, TransferStage::Done) }
             }
             Ok(_) | Err(_) => TransferReport::failed(&volume.name, order.sequence, "the target is away"),
@@ -200,14 +211,17 @@ impl CopyStore for Copies {
 
     async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError> {
         work(3000).await;
-        let content = lock(&BUCKET).get(&order.origin.volume).and_then(|all| Some(all.last()?.1));
-        lock(&self.fetched).insert(order.epoch, content.ok_or_else(|| TransferError::Permanent("no backup".into()))?);
+        let content = bucket::content(&order.origin).ok_or_else(|| TransferError::Permanent("no backup".into()))?;
+        lock(&self.fetched).insert((order.name.clone(), order.epoch), content);
         Ok(())
     }
 
-    async fn replace(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
+    async fn replace(&self, RestoreOrder { name, epoch, .. }: &RestoreOrder) -> Result<bool, TransferError> {
         work(500).await;
-        Ok(self.disk.replace(name, epoch, || lock(&self.fetched).remove(&epoch).unwrap_or(Content::Torn)).await)
+        Ok(self
+            .disk
+            .replace(name, *epoch, || lock(&self.fetched).remove(&(name.clone(), *epoch)).unwrap_or(Content::Torn))
+            .await)
     }
 
     fn serve(&self, _: &[ServedFolder]) {}
@@ -217,33 +231,10 @@ impl CopyStore for Copies {
     }
 }
 
-/// Adds a backup, and applies the product's retention.
-fn store(volume: &OrderedBackup, sequence: u64, content: Content) {
-    let mut bucket = lock(&BUCKET);
-    let all = bucket.entry(volume.name.clone()).or_default();
-    all.retain(|(known, _)| known.sequence != sequence);
-    all.push((Backup { sequence, lineage: volume.lineage.clone(), ..Backup::default() }, content));
-    all.sort_by_key(|(backup, _)| backup.sequence);
-    let backups = Vec::from_iter(all.iter().map(|(backup, _)| backup.clone()));
-    for expired in skep_backup::expired(&volume.keep, &volume.lineage, &backups) {
-        all.retain(|(backup, _)| backup != expired);
-        lock(&EXPIRED).push((volume.name.clone(), expired.sequence));
-    }
-}
-
-pub fn take_expired() -> Vec<(String, u64)> {
-    std::mem::take(&mut lock(&EXPIRED))
-}
-
-/// Of the backups that a volume has.
-pub fn sequences(volume: &str) -> Vec<u64> {
-    lock(&BUCKET).get(volume).into_iter().flatten().map(|(backup, _)| backup.sequence).collect()
-}
-
 struct Rounds {
     disk: Volumes,
     caller: Caller,
-    name: String,
+    names: Vec<String>,
     epoch: u64,
     owner: TransferPeer,
 }
@@ -251,46 +242,16 @@ struct Rounds {
 #[async_trait]
 impl Follower for Rounds {
     async fn round(&mut self) -> Result<(), TransferError> {
-        let at = sys::elapsed();
-        let content = match self.caller.call(self.owner, ROUND, self.epoch).await? {
-            0 => Content::Empty,
-            number => Content::Recovered(number as u64),
-        };
+        let (at, mut round) = (sys::elapsed(), Vec::new());
+        for (kind, name) in (ROUND..).zip(&self.names) {
+            let content = match self.caller.call(self.owner, kind, self.epoch).await? {
+                0 => Content::Empty,
+                number => Content::Recovered(number as u64),
+            };
+            round.push((name.clone(), Generation { content, epoch: self.epoch, at }));
+        }
         work(1000).await;
-        self.disk.standbys().insert(self.name.clone(), Generation { content, epoch: self.epoch, at });
+        self.disk.standbys().extend(round);
         Ok(())
-    }
-}
-
-/// A target that accepts every key. The managers' state is not saved to it.
-pub struct Bucket;
-
-#[async_trait]
-impl Repositories for Bucket {
-    async fn probe(&self, _: &RepositoryAccess) -> Result<(), String> {
-        Ok(())
-    }
-
-    async fn list(&self, _: &RepositoryAccess, _: &str) -> Result<Catalog, String> {
-        Err("not simulated".into())
-    }
-
-    async fn save_state(
-        &self,
-        _: &RepositoryAccess,
-        _: Vec<u8>,
-        _: u64,
-        _: &str,
-        _: Retention,
-    ) -> Result<(Backup, Result<(), String>), String> {
-        Err("not simulated".into())
-    }
-
-    async fn remove(&self, _: &RepositoryAccess, _: Removal) -> Result<(), String> {
-        Err("not simulated".into())
-    }
-
-    async fn verify(&self, _: &RepositoryAccess) -> Result<(), String> {
-        Err("not simulated".into())
     }
 }

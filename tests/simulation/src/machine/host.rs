@@ -29,7 +29,8 @@ use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
 use tokio::task::JoinSet;
 
-use super::copies::{Bucket, Copies};
+use super::bucket::Bucket;
+use super::copies::Copies;
 use super::{Machine, disk, lock, tunnel};
 
 /// As in the daemon.

@@ -1,5 +1,6 @@
 //! One simulated machine. The daemon's own [`NodeSwarm`] runs on it, with its manager and its agent.
 
+pub mod bucket;
 pub mod clock;
 pub mod containers;
 pub mod copies;
@@ -19,27 +20,27 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use clock::WallClock;
+use containers::Runtime;
+use disk::{Condition, MachineDisk};
 use futures_util::FutureExt;
+use net::Tcp;
+use process::{Pace, Process};
 use rand::Rng;
 use rand::rngs::StdRng;
+use routes::Routes;
 use skep_backend::Swarm;
 use skep_daemon::swarm::NodeSwarm;
 use skep_daemon::swarm::host::Settings;
 use skep_manager::Manager;
 use skep_proto::model::NodeId;
-use skep_proto::model::node::CLUSTER_PORT;
+use skep_proto::model::node::{CLUSTER_PORT, Departure};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use turmoil::Sim;
 
 use crate::scenario::Scenario;
 use crate::trace;
-use clock::WallClock;
-use containers::Runtime;
-use disk::{Condition, MachineDisk};
-use net::Tcp;
-use process::{Pace, Process};
-use routes::Routes;
 
 pub struct Machine {
     pub name: String,
@@ -58,6 +59,8 @@ pub struct Machine {
     daemon: Mutex<Option<Daemon>>,
     /// Its daemon has stopped by itself, and is to be started again.
     has_stopped: AtomicBool,
+    /// It loses power when its daemon has stopped.
+    shuts_down: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -93,6 +96,7 @@ impl Machine {
             process: Mutex::default(),
             daemon: Mutex::default(),
             has_stopped: AtomicBool::default(),
+            shuts_down: AtomicBool::default(),
             name,
             address,
         });
@@ -146,6 +150,13 @@ impl Machine {
             stop: stop.clone(),
         };
         *lock(&self.daemon) = Some(daemon);
+        let machine = Arc::clone(&self);
+        let keeper = skep_stack::protection::Keeper::without_images(
+            swarm.clone(),
+            Arc::new(move || lock(&machine.clock).now()),
+            disk::WORKERS,
+        );
+        tokio::spawn(keeper.run(stop.clone()));
         swarm.keep_resuming(stop).await;
     }
 
@@ -167,7 +178,8 @@ impl Machine {
     }
 
     /// `SIGTERM`. When the daemon has ended, [`Self::has_stopped`] says so.
-    pub fn terminate(self: &Arc<Self>) {
+    pub fn terminate(self: &Arc<Self>, departure: Departure) {
+        self.shuts_down.fetch_or(departure == Departure::Shutdown && self.has_process(), Ordering::Relaxed);
         if self.has_process() && self.swarm().is_none() {
             // It is still starting.
             self.has_stopped.store(true, Ordering::Relaxed);
@@ -175,9 +187,14 @@ impl Machine {
         let machine = Arc::clone(self);
         lock(&self.daemon).iter().for_each(|daemon| daemon.stop.cancel());
         self.serve(|swarm| async move {
+            swarm.announce(departure).await;
             swarm.stop().await;
             machine.has_stopped.store(true, Ordering::Relaxed);
         });
+    }
+
+    pub fn shuts_down(&self) -> bool {
+        self.shuts_down.load(Ordering::Relaxed)
     }
 
     pub fn has_stopped(&self) -> bool {
@@ -187,6 +204,7 @@ impl Machine {
     /// `kill -9`. Its containers continue.
     pub fn kill(&self) {
         self.has_stopped.store(false, Ordering::Relaxed);
+        self.shuts_down.store(false, Ordering::Relaxed);
         let (daemon, process) = (lock(&self.daemon).take(), lock(&self.process).take());
         trace::set_host(&self.name);
         // Values are dropped here, but a killed process closes no database.

@@ -3,6 +3,7 @@
 pub mod nodes;
 mod objects;
 mod phases;
+pub mod protection;
 pub mod specs;
 mod stacks;
 mod volumes;
@@ -60,6 +61,8 @@ pub enum Operation {
     /// A worker leaves, and is removed.
     Leave,
     RotateRoot,
+    /// Protects a stack with two volumes, backs it up, and restores it.
+    ProtectStack,
 }
 
 /// What the clients have asked for.
@@ -148,6 +151,7 @@ impl Client {
             Operation::Manifest => self.apply_manifest().await,
             Operation::MoveVolume => self.move_volume().await,
             Operation::ProtectVolume => self.protect_volume().await,
+            Operation::ProtectStack => self.protect_stack().await.map_err(stacks::refusal),
             Operation::Availability => self.set_availability().await,
             Operation::Role => self.change_role().await,
             Operation::RotateRoot => self.rotate_root().await,

@@ -77,15 +77,7 @@ impl Client {
         let is_current = self.control.state().nodes().iter().all(|node| node.supports(Feature::Stacks));
         let text = file(is_current, may_break, &mut self.rng).to_string();
         let directory = pick(&["/home/site", "/ci/site"], &mut self.rng);
-        let input = Input { name: format!("{directory}/compose.yml"), text, directory: directory.into() };
-        let options = Options {
-            directory: directory.into(),
-            stack: Some(STACK.into()),
-            env_files: Some(Vec::new()),
-            ..Options::default()
-        };
-        let stack = skep_manifest::read(&[input], &options, &Isolated).unwrap_or_else(|problems| panic!("{problems}"));
-        Request::of(&stack, directory.into(), last)
+        request(STACK, directory, text, last)
     }
 
     async fn submit(&mut self, mut request: Request, consents: bool) -> Result<Answer, ControlError> {
@@ -108,7 +100,7 @@ impl Client {
         Ok(answer)
     }
 
-    fn stacks(&self) -> Stacks {
+    pub(super) fn stacks(&self) -> Stacks {
         Stacks::without_images(Arc::clone(&self.control), self.node, Arc::new(|| WallClock::TRUE.now()), disk::WORKERS)
     }
 }
@@ -142,9 +134,21 @@ fn file(is_current: bool, may_break: bool, rng: &mut StdRng) -> serde_json::Valu
     json!({"services": services, "configs": {"settings": settings}, "volumes": {"data": null}})
 }
 
-fn refusal(error: StackError) -> ControlError {
+pub(super) fn refusal(error: StackError) -> ControlError {
     match error {
         StackError::Control(error) => error,
         other => ControlError::FailedPrecondition(other.to_string()),
     }
+}
+
+pub(super) fn request(name: &str, directory: &str, text: String, last: Option<&Revision>) -> Request {
+    let input = Input { name: format!("{directory}/compose.yml"), text, directory: directory.into() };
+    let options = Options {
+        directory: directory.into(),
+        stack: Some(name.into()),
+        env_files: Some(Vec::new()),
+        ..Options::default()
+    };
+    let stack = skep_manifest::read(&[input], &options, &Isolated).unwrap_or_else(|problems| panic!("{problems}"));
+    Request::of(&stack, directory.into(), last)
 }

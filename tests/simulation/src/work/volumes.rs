@@ -49,6 +49,15 @@ impl Client {
         Ok(())
     }
 
+    pub(super) async fn add_target(&self) -> Result<(), ControlError> {
+        let keys = Confidential("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b".into());
+        self.control
+            .protect()?
+            .add_target(NewTarget { name: "far".into(), url: "s3://far".into(), keys, ..NewTarget::default() })
+            .await?;
+        Ok(())
+    }
+
     pub(super) async fn end_schedules(&self) -> Result<(), ControlError> {
         for record in self.control.state().volumes().iter().filter(|record| !record.protection().schedule.is_empty()) {
             self.control.protect()?.set_volume(record.name(), [(BACKUP_LABEL.into(), String::new())].into()).await?;
@@ -73,10 +82,7 @@ impl Client {
             }
             _ => {
                 self.announce(format_args!("{name} is backed up and restored"));
-                let keys = Confidential("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b".into());
-                protect
-                    .add_target(NewTarget { name: "far".into(), url: "s3://far".into(), keys, ..NewTarget::default() })
-                    .await?;
+                self.add_target().await?;
                 let schedule = [(BACKUP_LABEL, "* * * * *"), (BACKUP_KEEP_LABEL, "last=1")];
                 protect.set_volume(name, schedule.map(|(key, value)| (key.into(), value.into())).into()).await?;
                 protect.back_up_volume(name, BackupRequest::default()).await?;

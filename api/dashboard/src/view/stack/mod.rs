@@ -73,9 +73,27 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
             @if let Some(later) = window.link_to_later() { a href=(later) { "Later →" } }
         }
         (piece("past", &html! { div #past { (missing(past)) (chart::section(past)) } }))
+        (piece("protection", &protection(cx, &past.stack)))
         (piece("releases", &releases::section(cx, past)))
         (piece("failures", &failures(past)))
         (piece("logs", &logs(past)))
+    }
+}
+
+fn protection(cx: &Context<'_>, stack: &str) -> Markup {
+    let (overview, now) = (cx.overview(), cx.overview().now);
+    let exposure = overview.exposures.iter().find(|exposure| exposure.stack == stack && !exposure.data.is_empty());
+    html! {
+        div #protection { @if let Some(exposure) = exposure { section {
+            h2 { "Protection" }
+            div.wide { table.list {
+                thead { tr { th { "Data" } th { "Node" } th { "Lost with its node" } th { "Lost with all nodes" } } }
+                tbody { @for one in &exposure.data { tr {
+                    td { (one.name) } td { (one.node) } td { (one.loss_with_node(now)) } td { (one.loss_with_cluster(now)) }
+                } } }
+            } }
+            @if exposure.protection().is_none() { (command(&format!("skep stack protect {}", quote(stack)))) }
+        } } }
     }
 }
 

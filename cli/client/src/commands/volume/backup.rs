@@ -162,7 +162,7 @@ pub fn print(list: BackupList, format: Option<&str>) -> anyhow::Result<()> {
 }
 
 /// Lineages are numbered by their first backups.
-fn lineage(all: &[Backup], backup: &Backup) -> String {
+pub fn lineage(all: &[Backup], backup: &Backup) -> String {
     let mut seen = std::collections::BTreeSet::new();
     let mut firsts = all.iter().filter(|other| !other.lineage.is_empty() && seen.insert(&other.lineage));
     firsts.position(|first| first.lineage == backup.lineage).map_or("-".into(), |at| (at + 1).to_string())

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use crate::model::repository::{Backup, Retention};
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
-use skep_proto::model::repository::{Backup, Retention};
 
 /// Equal for two times in the same hour, day and so on.
 type Period = fn(DateTime) -> (i16, i16, i8);
@@ -41,7 +41,7 @@ pub fn expired<'a>(retention: &Retention, lineage: &str, backups: &'a [Backup]) 
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::Timestamp;
+    use crate::model::Timestamp;
 
     use super::*;
 

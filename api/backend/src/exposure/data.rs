@@ -1,0 +1,144 @@
+//! The data that the services of a stack mount now, and where it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::service_storage::is_spread;
+use skep_proto::model::stack::points::folder_name;
+use skep_proto::model::stack::storage::{SLOT, StackStorage, Storage, StorageKind};
+use skep_proto::model::volume::{EMPTY, MOVE};
+use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
+
+use crate::state::ClusterState;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Data {
+    /// As the file has it. The volumes of replicas share one.
+    pub name: String,
+    pub place: Place,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Place {
+    Volume {
+        name: String,
+        node: NodeId,
+    },
+    /// `name` is that of its record and its repository.
+    Folder {
+        name: String,
+        path: String,
+        node: NodeId,
+    },
+    /// Each node has its own.
+    PerNode,
+    /// A volume with options, or of a plugin.
+    Elsewhere,
+}
+
+/// The nodes that have each volume: by its records, or else by their reports.
+pub struct Copies(BTreeMap<String, Vec<NodeId>>);
+
+impl Place {
+    /// The name of its record and its node, if it can be copied.
+    pub fn source(&self) -> Option<(&String, NodeId)> {
+        match self {
+            Self::Volume { name, node } | Self::Folder { name, node, .. } => Some((name, *node)),
+            Self::PerNode | Self::Elsewhere => None,
+        }
+    }
+}
+
+impl Copies {
+    pub fn of(state: &dyn ClusterState) -> Self {
+        let (mut reported, mut recorded) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        for node in state.nodes() {
+            for name in node.description.volumes.iter().chain(&node.description.local_volumes) {
+                reported.entry(name.clone()).or_default().push(node.id);
+            }
+        }
+        for record in state.volumes() {
+            recorded.entry(record.name().to_owned()).or_default().push(record.owner);
+        }
+        reported.extend(recorded);
+        Self(reported)
+    }
+
+    /// Without volumes that no node has yet.
+    pub fn data<'a>(&self, stack: &str, services: impl Iterator<Item = &'a ServiceSpec> + Clone) -> Vec<Data> {
+        let storage = storage(services.clone());
+        let spread = Vec::from_iter(
+            services
+                .clone()
+                .filter(|spec| is_spread(spec) && !matches!(spec.mode, ServiceMode::Replicated { .. }))
+                .flat_map(Storage::of_service),
+        );
+        let mut all = Vec::new();
+        for entry in &storage {
+            let places = match &entry.kind {
+                _ if spread.iter().any(|other| other.key() == entry.key()) => vec![Place::PerNode],
+                StorageKind::NodePath { node: None, .. } => vec![Place::PerNode],
+                StorageKind::NodePath { path, node: Some(node) } => {
+                    vec![Place::Folder { name: folder_name(stack, path), path: path.clone(), node: *node }]
+                }
+                StorageKind::Volume(name) | StorageKind::Folder(name) | StorageKind::Anonymous(name) => {
+                    self.volumes(entry, name)
+                }
+                StorageKind::Copy => Vec::new(),
+            };
+            all.extend(places.into_iter().map(|place| Data { name: entry.name.clone(), place }));
+        }
+        let elsewhere = BTreeSet::from_iter(
+            services.flat_map(ServiceSpec::mounts).filter(|mount| is_elsewhere(mount)).map(|mount| &mount.source),
+        );
+        let in_file = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
+        all.extend(elsewhere.into_iter().map(|name| Data { name: in_file(name), place: Place::Elsewhere }));
+        all
+    }
+
+    fn volumes(&self, entry: &Storage, source: &str) -> Vec<Place> {
+        if source.replace(SLOT, "").contains("{{") {
+            return vec![Place::PerNode];
+        }
+        let start = source.split(SLOT).next().unwrap_or(source);
+        let alike = self.0.range(start.to_owned()..).take_while(|(name, _)| name.starts_with(start));
+        let place = |(name, nodes): (&String, &Vec<NodeId>)| match nodes[..] {
+            [node] => Place::Volume { name: name.clone(), node },
+            _ => Place::PerNode,
+        };
+        alike.filter(|(name, _)| entry.is_in(name)).map(place).collect()
+    }
+}
+
+/// What these services of a stack keep: no sent files, no caches, and no path within another.
+pub fn storage<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Vec<Storage> {
+    let is_cache = |spec: &ServiceSpec| {
+        spec.annotations.labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| [EMPTY, MOVE].contains(&&**policy))
+    };
+    let mut all = StackStorage::default();
+    all.record(services.filter(|spec| !is_cache(spec)));
+    let contains = |outer: &Storage, inner: &Storage| match (&outer.kind, &inner.kind) {
+        (StorageKind::NodePath { path: around, node }, StorageKind::NodePath { path, node: other }) => {
+            node == other
+                && std::path::Path::new(path).starts_with(around)
+                && (path != around || outer.name < inner.name)
+        }
+        _ => false,
+    };
+    all.entries
+        .iter()
+        .filter(|one| one.kind != StorageKind::Copy && !all.entries.iter().any(|outer| contains(outer, one)))
+        .cloned()
+        .collect()
+}
+
+/// Whether it writes to a volume whose data is on no node.
+pub fn is_elsewhere(mount: &Mount) -> bool {
+    let driver = mount.volume.as_ref().and_then(|options| options.driver.as_ref());
+    mount.kind == MountKind::Volume
+        && !mount.read_only
+        && !mount.source.is_empty()
+        && mount.local_volume().or(mount.host_path()).is_none()
+        && driver.is_some_and(|driver| driver.options.get("type").is_none_or(|kind| kind != "tmpfs"))
+}

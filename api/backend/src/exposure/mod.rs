@@ -1,0 +1,321 @@
+//! What the loss of a node, and of all nodes, would cost each stack. Pure. Plans, findings, the dashboard and
+//! `skep stack protect` show this one table.
+
+pub mod data;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use skep_proto::command_line::quote;
+use skep_proto::labels::{BACKUP_LABEL, STACK_LABEL};
+use skep_proto::model::backup::{Place as TargetPlace, SavedBackup};
+use skep_proto::model::image_transfer::{ImageCopies, LocalImages};
+use skep_proto::model::node::NodeState;
+use skep_proto::model::protection::Protection;
+use skep_proto::model::stack::points::Points;
+use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::transfer::TransferStage;
+use skep_proto::model::{ClusterVolume, Node, ServiceSpec, Timestamp, sent_files};
+use skep_proto::units::format_duration;
+
+use self::data::{Copies, Data, Place};
+use crate::state::ClusterState;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Exposure {
+    pub stack: String,
+    /// The one in force.
+    pub policy: Option<Policy>,
+    pub points: Points,
+    pub has_target: bool,
+    pub data: Vec<Exposed>,
+}
+
+/// Storage, or an image that no registry has.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Exposed {
+    pub name: String,
+    /// Host name; empty if it has no single node.
+    pub node: String,
+    pub is_image: bool,
+    pub if_node_dies: IfNodeDies,
+    /// The time of its last backup that is not on its own node.
+    pub backup: Option<Timestamp>,
+    /// That backup is in a bucket, and so outlives the cluster.
+    pub is_offsite: bool,
+    /// Why it has less than its stack's policy asks for.
+    pub obstacle: Option<Obstacle>,
+    /// The user wants no copy of it.
+    pub is_declined: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IfNodeDies {
+    /// It is empty, or another node has it too.
+    NoLoss,
+    Standby {
+        node: String,
+        every: Duration,
+        is_automatic: bool,
+    },
+    /// What its backup lacks is lost.
+    #[default]
+    NoStandby,
+    /// It is on no node.
+    Unknown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// Its move or its first copy is not complete.
+    Copying,
+    Failed(String),
+    NoNode,
+    NodePath,
+    PerNode,
+    Elsewhere,
+    /// It fails over apart from the stack's other data.
+    Apart,
+}
+
+/// What all stacks need of one state.
+struct Facts<'a> {
+    state: &'a dyn ClusterState,
+    copies: Copies,
+    records: BTreeMap<String, Arc<ClusterVolume>>,
+    images: LocalImages,
+    managers: usize,
+}
+
+impl Exposure {
+    /// Of the stacks with services, by name. A document that cannot be read is a finding of its own.
+    pub fn of_all(state: &dyn ClusterState) -> Vec<Self> {
+        let (services, mut stacks) = (state.services(), BTreeMap::<_, Vec<_>>::new());
+        for spec in services.iter().map(|service| &service.spec) {
+            if let Some(stack) = spec.annotations.labels.get(STACK_LABEL) {
+                stacks.entry(stack).or_default().push(spec);
+            }
+        }
+        if stacks.is_empty() {
+            return Vec::new();
+        }
+        let facts = Facts::of(state);
+        stacks.into_iter().map(|(stack, specs)| facts.exposure(stack, &specs)).collect()
+    }
+
+    pub fn of(state: &dyn ClusterState, stack: &str) -> Self {
+        let services = state.services();
+        let specs = services
+            .iter()
+            .map(|service| &service.spec)
+            .filter(|spec| spec.annotations.labels.get(STACK_LABEL).is_some_and(|own| own == stack));
+        Facts::of(state).exposure(stack, &Vec::from_iter(specs))
+    }
+
+    /// `None` unless the stack is protected.
+    pub fn protection(&self) -> Option<Protection> {
+        self.policy.as_ref().filter(|policy| policy.is_on).map(Policy::protection)
+    }
+}
+
+impl<'a> Facts<'a> {
+    fn of(state: &'a dyn ClusterState) -> Self {
+        Self {
+            state,
+            copies: Copies::of(state),
+            records: state.volumes().into_iter().map(|record| (record.path.clone(), record)).collect(),
+            images: state.local_images().unwrap_or_default(),
+            managers: state.nodes().iter().filter(|node| node.manager.is_some()).count(),
+        }
+    }
+
+    fn exposure(&self, stack: &str, services: &[&ServiceSpec]) -> Exposure {
+        let (policy, points) =
+            (self.state.policy(stack).unwrap_or_default(), self.state.points(stack).unwrap_or_default());
+        let all = self.copies.data(stack, services.iter().copied());
+        let gathered =
+            all.iter().filter_map(|data| self.record(data)).filter(|record| record.gathered_with().is_some());
+        let is_apart = BTreeSet::from_iter(gathered.map(|record| record.owner)).len() > 1;
+        let mut data = Vec::from_iter(all.iter().map(|data| self.storage(data, policy.as_ref(), is_apart)));
+        let images = BTreeSet::from_iter(services.iter().flat_map(|spec| spec.task.images()));
+        data.extend(images.into_iter().filter_map(|image| self.image(image, points.history.last.as_ref())));
+        data.dedup();
+        data.iter_mut().for_each(|one| one.is_declined |= policy.as_ref().is_some_and(|policy| !policy.is_on));
+        let has_target = self.state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty());
+        Exposure { stack: stack.to_owned(), policy, points, has_target, data }
+    }
+
+    fn record(&self, data: &Data) -> Option<&ClusterVolume> {
+        let (name, node) = data.place.source()?;
+        Some(self.records.get(&ClusterVolume::path(name, node))?)
+    }
+
+    fn storage(&self, data: &Data, policy: Option<&Policy>, is_apart: bool) -> Exposed {
+        let (record, node) = (self.record(data), data.place.source().and_then(|(_, node)| self.state.node(node)));
+        let mut row = self.row(
+            data.name.clone(),
+            node.as_deref(),
+            record.and_then(|record| record.backups.as_ref()?.last.as_ref()),
+        );
+        row.is_declined =
+            policy.is_some_and(|policy| policy.exclude.contains(&data.name)) || record.is_some_and(declines);
+        let wants_standby = policy.is_some_and(|policy| policy.protection().standbys > 0);
+        let obstacle = match &data.place {
+            Place::PerNode => Some(Obstacle::PerNode),
+            Place::Elsewhere => {
+                row.if_node_dies = IfNodeDies::Unknown;
+                Some(Obstacle::Elsewhere)
+            }
+            Place::Folder { .. } => wants_standby.then_some(Obstacle::NodePath),
+            Place::Volume { name, .. } => match record.map_or(Err(Obstacle::NoNode), |record| self.standby(record)) {
+                Ok(standby) => {
+                    row.if_node_dies = standby;
+                    is_apart.then_some(Obstacle::Apart)
+                }
+                Err(Obstacle::NoNode) if node.is_some_and(|node| node.description.is_volume_empty(name)) => {
+                    row.if_node_dies = IfNodeDies::NoLoss;
+                    None
+                }
+                Err(obstacle) => wants_standby.then_some(obstacle),
+            },
+        };
+        if policy.is_some_and(|policy| policy.is_on) && !row.is_declined {
+            row.obstacle = obstacle;
+        }
+        row
+    }
+
+    fn standby(&self, record: &ClusterVolume) -> Result<IfNodeDies, Obstacle> {
+        let mut obstacle = if record.is_busy() { Obstacle::Copying } else { Obstacle::NoNode };
+        for standby in &record.standbys {
+            let Some(node) = self.state.node(standby.node) else { continue };
+            let name = node.description.hostname.clone();
+            obstacle = match node.description.transfers.iter().find(|report| report.epoch == standby.epoch) {
+                _ if node.state != NodeState::Ready => Obstacle::Failed(format!("its standby {name} is down")),
+                Some(report) if report.stage == TransferStage::Failed => Obstacle::Failed(report.error.clone()),
+                Some(_) if record.moving.is_none() => {
+                    let keeps_leader = self.managers >= 3
+                        || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
+                    return Ok(IfNodeDies::Standby {
+                        node: name,
+                        every: record.protection().interval,
+                        is_automatic: record.is_leased && keeps_leader,
+                    });
+                }
+                Some(_) | None => Obstacle::Copying,
+            };
+        }
+        Err(obstacle)
+    }
+
+    fn image(&self, reference: &str, last: Option<&SavedBackup>) -> Option<Exposed> {
+        let ImageCopies { nodes, error } = self.images.images.get(reference)?;
+        let name = match sent_files::is_image(reference) {
+            true => "the sent files".to_owned(),
+            false => format!("the image {}", reference.split('@').next()?),
+        };
+        let only = if let [only] = nodes[..] { self.state.node(only) } else { None };
+        Some(Exposed {
+            is_image: true,
+            if_node_dies: if nodes.len() > 1 { IfNodeDies::NoLoss } else { IfNodeDies::NoStandby },
+            obstacle: (!error.is_empty()).then(|| Obstacle::Failed(error.clone())),
+            ..self.row(name, only.as_deref(), last)
+        })
+    }
+
+    fn row(&self, name: String, node: Option<&Node>, last: Option<&SavedBackup>) -> Exposed {
+        let cluster = self.state.cluster();
+        let target = last.and_then(|last| {
+            Some((last.at, &cluster.as_ref()?.backup_targets.iter().find(|target| target.name == last.target)?.place))
+        });
+        let (backup, is_offsite) = match target {
+            Some((at, TargetPlace::Bucket(_))) => (Some(at), true),
+            Some((at, TargetPlace::Folder(folder))) if node.is_none_or(|node| node.id != folder.node) => {
+                (Some(at), false)
+            }
+            Some((_, TargetPlace::Folder(_))) | None => (None, false),
+        };
+        Exposed {
+            name,
+            node: node.map(|node| node.description.hostname.clone()).unwrap_or_default(),
+            backup,
+            is_offsite,
+            ..Exposed::default()
+        }
+    }
+}
+
+/// Whether the volume's own label says that it needs no backup.
+pub fn declines(record: &ClusterVolume) -> bool {
+    record.own_labels().get(BACKUP_LABEL).is_some_and(|schedule| schedule == "never")
+}
+
+impl Exposed {
+    pub fn has_one_copy(&self) -> bool {
+        self.if_node_dies == IfNodeDies::NoStandby && self.backup.is_none()
+    }
+
+    /// For people, like the next two.
+    pub fn loss_with_node(&self, now: Timestamp) -> String {
+        match &self.if_node_dies {
+            IfNodeDies::NoLoss => "nothing".into(),
+            IfNodeDies::Standby { node, every, is_automatic } => {
+                format!(
+                    "about {}; {node} takes over{}",
+                    format_duration(*every),
+                    if *is_automatic { "" } else { " on your command" }
+                )
+            }
+            IfNodeDies::NoStandby => self.loss_since(self.backup, now),
+            IfNodeDies::Unknown => "unknown".into(),
+        }
+    }
+
+    pub fn loss_with_cluster(&self, now: Timestamp) -> String {
+        match self.if_node_dies {
+            IfNodeDies::Unknown => "unknown".into(),
+            _ => self.loss_since(if self.is_offsite { self.backup } else { None }, now),
+        }
+    }
+
+    pub fn explanation(&self) -> Option<String> {
+        let name = &self.name;
+        Some(match self.obstacle.as_ref()? {
+            Obstacle::Copying => format!("{name} is being copied"),
+            Obstacle::Failed(why) => format!("{name} has no current second copy: {why}"),
+            Obstacle::NoNode => format!(
+                "{name} has no standby: no other node can run all services of the stack's data; see their constraints and reservations"
+            ),
+            Obstacle::NodePath if name.starts_with('/') => {
+                format!("{name} is a path of {}, which can have backups but no standby", self.node)
+            }
+            Obstacle::NodePath => format!(
+                "{name} is a folder of {}, which can have no standby: `skep apply --import {}` makes it a volume",
+                self.node,
+                quote(name)
+            ),
+            Obstacle::PerNode => format!("{name} cannot be protected: each node has its own"),
+            Obstacle::Elsewhere => {
+                format!("{name} cannot be protected: it has options or a plugin, and no node keeps its data")
+            }
+            Obstacle::Apart => {
+                format!("{name} fails over apart from other data of the stack: no node suits all their services")
+            }
+        })
+    }
+
+    fn loss_since(&self, backup: Option<Timestamp>, now: Timestamp) -> String {
+        match backup.map(|at| now.since(at).as_secs().div_ceil(60).max(1)) {
+            None => "everything".into(),
+            Some(_) if self.is_image => "releases since the backup".into(),
+            Some(minutes @ ..120) => format!("{minutes} min, since the backup"),
+            Some(minutes) => format!("{} h, since the backup", minutes.div_ceil(60)),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! `/skep/protection`: the policies and recovery points of stacks. They are not below `/skep/stacks`, which a token that
+//! is limited to stacks reaches.
+
+use axum::extract::Path;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use http::StatusCode;
+use serde::Deserialize;
+use skep_backend::exposure::Exposure;
+use skep_proto::model::backup::BackupList;
+use skep_proto::model::stack::points::Work;
+use skep_proto::model::stack::policy::Policy;
+use skep_stack::protection;
+
+use crate::error::ApiError;
+use crate::extract::{AnyJson, Query};
+use crate::state::App;
+
+pub(crate) fn routes() -> Router<App> {
+    Router::new()
+        .route("/skep/protection/policy", get(policy).post(set_policy))
+        .route("/skep/protection/points", get(points))
+        .route("/skep/protection/stacks/{name}", get(show))
+        .route("/skep/protection/stacks/{name}/job", post(begin).delete(cancel))
+}
+
+#[derive(Deserialize)]
+struct PolicyQuery {
+    stack: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PointsQuery {
+    stack: String,
+    target: String,
+}
+
+/// `GET /skep/protection/policy`: the policy that is set for `stack`, or without it the cluster's default.
+async fn policy(app: App, Query(query): Query<PolicyQuery>) -> Result<Json<Option<Policy>>, ApiError> {
+    Ok(Json(protection::policy(&*app.control()?.current_state().await?, query.stack.as_deref())?))
+}
+
+/// `POST /skep/protection/policy`: replaces it (`skep stack protect`).
+async fn set_policy(
+    app: App,
+    Query(query): Query<PolicyQuery>,
+    AnyJson(policy): AnyJson<Policy>,
+) -> Result<StatusCode, ApiError> {
+    protection::set_policy(&*app.control()?, query.stack.as_deref(), policy).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `GET /skep/protection/points`: the recovery points of all stacks in `target`, or in the target of `stack`.
+async fn points(app: App, Query(query): Query<PointsQuery>) -> Result<Json<BackupList>, ApiError> {
+    Ok(Json(protection::list(&*app.control()?, &query.stack, &query.target).await?))
+}
+
+/// `GET /skep/protection/stacks/{name}`: what the loss of a node or of all would cost a stack, and its last job.
+async fn show(app: App, Path(stack): Path<String>) -> Result<Json<Exposure>, ApiError> {
+    Ok(Json(protection::exposure(&*app.control()?.current_state().await?, &stack)?))
+}
+
+/// `POST /skep/protection/stacks/{name}/job`: has the leader make, restore or remove a recovery point.
+async fn begin(app: App, Path(stack): Path<String>, AnyJson(work): AnyJson<Work>) -> Result<Json<u64>, ApiError> {
+    Ok(Json(protection::begin(&*app.control()?, &stack, work).await?))
+}
+
+/// `DELETE /skep/protection/stacks/{name}/job`: cancels that.
+async fn cancel(app: App, Path(stack): Path<String>) -> Result<StatusCode, ApiError> {
+    protection::cancel(&*app.control()?, &stack).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,271 @@
+//! Makes, lists and restores the recovery points of a stack.
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use http::Method;
+use skep_backend::exposure::Exposure;
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::backup::BackupList;
+use skep_proto::model::repository::Backup;
+use skep_proto::model::stack::points::{Job, Restore, Stage, Summary, Work};
+use skep_proto::model::stack::release::Release;
+use skep_proto::quantity::bytes;
+use skep_proto::text::printable;
+use skep_stack::release::ReleaseStatus;
+
+use super::{route, wait};
+use crate::client::{Client, encode};
+use crate::commands::confirm;
+use crate::commands::project::StackName;
+use crate::commands::volume::backup::{choose_intact, is_id, larger_before, lineage};
+use crate::commands::volume::status::time;
+use crate::output::format::Format;
+use crate::output::table::Table;
+
+#[derive(Debug, Args)]
+pub struct BackupFlags {
+    #[command(flatten)]
+    stack: StackName,
+    #[command(flatten)]
+    job: JobFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct ListFlags {
+    /// The stack [default: all]
+    stack: Option<String>,
+    /// The target [default: the stack's, or the only one]
+    #[arg(long)]
+    target: Option<String>,
+    /// Remove this backup with all its parts
+    #[arg(long, value_name = "ID", requires = "stack")]
+    rm: Option<String>,
+    /// json, or a text with fields such as {{.ID}}
+    #[arg(long)]
+    format: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreFlags {
+    #[command(flatten)]
+    stack: StackName,
+    /// A backup's id [default: the latest]
+    #[arg(long, value_name = "ID", conflicts_with = "at")]
+    from: Option<String>,
+    /// Take the latest backup up to this time, like "2026-03-01 04:00"
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    /// Make a copy under this name, without routes, ports and schedules, and leave the original as it is
+    #[arg(long = "as", value_name = "STACK")]
+    into: Option<String>,
+    /// Restore only this storage, by its name in the file, and keep the release; may be repeated
+    #[arg(long, value_name = "STORAGE", conflicts_with = "into")]
+    path: Vec<String>,
+    /// You have made sure that the lost node with the stack's data is off, and not only cut off
+    #[arg(long)]
+    node_is_off: bool,
+    /// Do not ask before replacing data
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    job: JobFlags,
+}
+
+#[derive(Debug, Args)]
+struct JobFlags {
+    /// The target [default: the stack's, or the only one]
+    #[arg(long, alias = "to")]
+    target: Option<String>,
+    /// End what is in progress: the stack stays as it is
+    #[arg(long)]
+    cancel: bool,
+    /// Do not wait for the end
+    #[arg(short, long)]
+    detach: bool,
+}
+
+pub async fn back_up(BackupFlags { stack, job }: BackupFlags, client: &Client) -> anyhow::Result<()> {
+    let stack = stack.get()?;
+    if job.cancel {
+        return cancel(client, &stack).await;
+    }
+    let work = Work::Backup { target: job.target.unwrap_or_default(), is_scheduled: false };
+    let ended =
+        run(client, &stack, &work, job.detach).await.with_context(|| format!("the backup of {stack} has failed"))?;
+    if let Some(last) = ended.and_then(|exposure| exposure.points.history.last) {
+        eprintln!(
+            "Saved {} as of {} to {}; {} were new.",
+            bytes(last.size),
+            time(last.at),
+            printable(&last.target),
+            bytes(last.added)
+        );
+        println!("{:.8}", last.id);
+    }
+    Ok(())
+}
+
+pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
+    let stack = flags.stack.unwrap_or_default();
+    let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.target.as_deref()).await?;
+    if let Some(id) = flags.rm {
+        let all = backups.iter().map(|one| &one.id).chain(damaged.iter().map(|one| &one.id));
+        let [point] = Vec::from_iter(all.filter(|whole| is_id(&id) && whole.starts_with(&id)))[..] else {
+            bail!("{id} is not the id of one backup: see `skep stack backups {stack}`");
+        };
+        run(client, &stack, &Work::Remove { target, point: point.clone() }, false).await?;
+        println!("{id}");
+        return Ok(());
+    }
+    let mut table = Table::new(&["ID", "STACK", "TIME", "REVISION", "SIZE", "ADDED", "LINEAGE"]);
+    for backup in &backups {
+        let Summary { stack, revision, .. } = Summary::of(backup).unwrap_or_default();
+        table.row([
+            format!("{:.8}", backup.id),
+            stack,
+            time(backup.at),
+            revision.to_string(),
+            bytes(backup.size),
+            bytes(backup.added),
+            lineage(&backups, backup),
+        ]);
+    }
+    damaged
+        .iter()
+        .for_each(|one| eprintln!("WARNING: the backup {:.8} is damaged, and may be of any stack", printable(&one.id)));
+    table.print_as(flags.format.as_deref().map(Format::parse).transpose()?.as_ref())
+}
+
+pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()> {
+    let stack = flags.stack.get()?;
+    let into = flags.into.as_ref().unwrap_or(&stack);
+    if flags.job.cancel {
+        return cancel(client, into).await;
+    }
+    ensure!(flags.into.as_ref() != Some(&stack), "--as needs another name than {stack}");
+    let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.job.target.as_deref()).await?;
+    let found = choose_intact(&backups, &damaged, flags.from.as_deref(), flags.at.as_deref(), "--from")?;
+    let found = found
+        .with_context(|| format!("{target} has no such backup of {stack}: `skep stack backups` lists what it has"))?;
+    if let (None, Some(other)) =
+        (&flags.from, larger_before(&backups, found).filter(|other| other.size > found.size + found.size / 10))
+    {
+        eprintln!(
+            "The earlier backup of {} has {}, and this one {}. If the stack has started empty since, add --from {:.8}.",
+            time(other.at),
+            bytes(other.size),
+            bytes(found.size),
+            other.id
+        );
+    }
+    let (what, is_whole) = (format!("the backup {:.8} of {}", found.id, time(found.at)), flags.path.is_empty());
+    if !flags.yes && has_anything(client, into).await? {
+        let replaced = if is_whole { format!("The services and the data of {into}") } else { flags.path.join(", ") };
+        let warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
+        ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
+    } else {
+        eprintln!("Restoring {what}.");
+    }
+    let work = Work::Restore(Restore {
+        target,
+        point: found.id.clone(),
+        paths: flags.path.into_iter().collect(),
+        node_is_off: flags.node_is_off,
+    });
+    let ended = run(client, into, &work, flags.job.detach)
+        .await
+        .with_context(|| format!("the restore of {into} has failed"))?;
+    if is_whole && let Some(exposure) = ended {
+        until_serving(client, into).await?;
+        if exposure.protection().is_some() {
+            eprintln!("Its protection continues: `skep stack protection {into}` shows how far it is.");
+        }
+    }
+    println!("{into}");
+    Ok(())
+}
+
+pub fn activity(job: &Job) -> String {
+    match (job.stage, &job.work) {
+        (Stage::Preparing, Work::Backup { .. }) => "a backup waits until no release or move is in progress",
+        (Stage::Preparing, Work::Restore(_)) => "reading the backup",
+        (Stage::Preparing, Work::Remove { .. }) => "removing a backup",
+        (Stage::Saving, _) => "saving a backup",
+        (Stage::Fetching, _) => "fetching the backup beside the present data",
+        (Stage::Replacing, _) => "stopping the services, and replacing the data",
+        (Stage::Starting, _) => "creating the services",
+        (Stage::Ending | Stage::Ended, _) => "ending",
+    }
+    .to_owned()
+}
+
+/// The points of a stack, or of all for an empty name, each with the size of all its parts.
+async fn fetch(client: &Client, stack: &str, target: Option<&str>) -> anyhow::Result<BackupList> {
+    let mut list: BackupList = client
+        .get(&format!("/skep/protection/points?stack={}&target={}", encode(stack), encode(target.unwrap_or_default())))
+        .await?;
+    let own = |backup: Backup| {
+        let Summary { size, added, .. } =
+            Summary::of(&backup).filter(|summary| stack.is_empty() || summary.stack == stack)?;
+        Some(Backup { size, added, ..backup })
+    };
+    list.backups = list.backups.into_iter().filter_map(own).collect();
+    Ok(list)
+}
+
+/// Whether the stack has services or storage.
+async fn has_anything(client: &Client, stack: &str) -> anyhow::Result<bool> {
+    let own = serde_json::json!({"label": [format!("{STACK_LABEL}={stack}")]}).to_string();
+    let services: Vec<serde::de::IgnoredAny> = client.get(&format!("/services?filters={}", encode(&own))).await?;
+    let storage: Vec<serde::de::IgnoredAny> = client.get(&format!("/skep/stacks/{}/storage", encode(stack))).await?;
+    Ok(!services.is_empty() || !storage.is_empty())
+}
+
+/// Returns the stack as it is after the job; `None` with `detach`.
+async fn run(client: &Client, stack: &str, work: &Work, detach: bool) -> anyhow::Result<Option<Exposure>> {
+    let number: u64 = serde_json::from_slice(&client.post(&format!("{}/job", route(stack)), work).await?)?;
+    if detach {
+        return Ok(None);
+    }
+    let exposure = wait(client, &route(stack), stack, |exposure: &Exposure| {
+        exposure.points.running().filter(|job| job.number == number).map(activity)
+    })
+    .await?;
+    let job = exposure
+        .points
+        .job
+        .iter()
+        .chain(&exposure.points.previous)
+        .find(|job| job.number == number)
+        .context("later jobs have replaced its result")?;
+    job.notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
+    if let Some(error) = &job.error {
+        bail!("{}", printable(error));
+    }
+    Ok(Some(exposure))
+}
+
+async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
+    client.call(Method::DELETE, &format!("{}/job", route(stack)), None).await?;
+    wait(client, &route(stack), stack, |exposure: &Exposure| {
+        exposure.points.running().filter(|job| job.stage == Stage::Ending).map(activity)
+    })
+    .await?;
+    println!("{stack}");
+    Ok(())
+}
+
+async fn until_serving(client: &Client, stack: &str) -> anyhow::Result<()> {
+    let all = format!("/skep/stacks/{}/releases", encode(stack));
+    let last = client.get::<Vec<Release>>(&all).await?.pop().context("the stack was removed")?;
+    let pending = |status: &ReleaseStatus| {
+        let waiting = status.services.iter().find(|service| !service.is_ready());
+        (status.state.is_open() && !status.is_serving).then(|| {
+            waiting.map_or_else(|| "starting".to_owned(), |service| format!("{}: {}", service.name, service.summary()))
+        })
+    };
+    match wait(client, &format!("{all}/{}", last.number), stack, pending).await?.state.failure() {
+        Some(failure) => bail!("{stack} is restored, but does not run: {}", printable(&failure.to_string())),
+        None => Ok(()),
+    }
+}

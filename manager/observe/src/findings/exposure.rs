@@ -1,0 +1,189 @@
+//! Findings about data that has one copy, and about stacks with less protection than their policy asks for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, Obstacle, declines};
+use skep_backend::state::ClusterState;
+use skep_proto::command_line::quote;
+use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
+use skep_proto::model::stack::points::{Points, Work};
+use skep_proto::model::{ClusterVolume, Document, Timestamp};
+
+use super::about_volume;
+use crate::overview::{NodeOverview, Overview, ServiceOverview};
+
+/// Names in a sentence.
+const NAMED: usize = 8;
+const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
+
+pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
+    let of_stacks = overview.exposures.iter().filter_map(|exposure| {
+        let stack = &exposure.stack;
+        let since = overview.services.iter().find(|service| service.stack() == stack)?.service.meta.created_at;
+        let finding = if is_of_kubectl(overview, stack) {
+            None
+        } else if exposure.protection().is_some() {
+            incomplete(exposure)
+        } else {
+            one_copy(exposure)
+        }?;
+        Some(Finding { outcome: Outcome::Warning, topic: format!("stack-{stack}:copies"), since, ..finding })
+    });
+    let restores = overview.failed_restores.iter().filter(|(_, at, _)| overview.now.since(*at) < FAILURE_SHOWN).map(
+        |(stack, at, error)| Finding {
+            outcome: Outcome::Warning,
+            topic: format!("stack-{stack}:restore"),
+            problem: format!("The restore of the stack {stack} has failed: {error}"),
+            advice: vec![Advice::command("List the backups, which also tests the target", "skep stack backups")],
+            since: *at,
+            ..Finding::new(Code::StackRestoreFailed, Object::Stack(stack.clone()))
+        },
+    );
+    of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores)
+}
+
+pub fn failed_restores(state: &dyn ClusterState) -> Vec<(String, Timestamp, String)> {
+    let failed = |document: Arc<Document>| {
+        let job = document.read::<Points>().ok()?.job.filter(|job| matches!(job.work, Work::Restore(_)))?;
+        Some((document.namespace().to_owned(), document.meta.updated_at, job.error?))
+    };
+    state.documents(&Kind::Points.prefix()).into_iter().filter_map(failed).collect()
+}
+
+/// What the loss of a node would cost, in a few words; `None` for nothing.
+pub fn cost_of_loss(overview: &Overview, node: &NodeOverview) -> Option<String> {
+    let mut by_loss = BTreeMap::<_, Vec<_>>::new();
+    for exposure in overview.exposures.iter().filter(|exposure| !is_of_kubectl(overview, &exposure.stack)) {
+        let own = exposure.data.iter().filter(|one| one.node == node.name() && one.if_node_dies != IfNodeDies::NoLoss);
+        // The worst of each stack.
+        if let Some(worst) = own.min_by_key(|one| (one.is_image, one.if_node_dies != IfNodeDies::NoStandby, one.backup))
+        {
+            by_loss.entry(worst.loss_with_node(overview.now)).or_default().push(exposure.stack.clone());
+        }
+    }
+    for record in lone_volumes(overview).filter(|record| record.owner == node.node.id) {
+        by_loss.entry(Exposed::default().loss_with_node(overview.now)).or_default().push(record.name().to_owned());
+    }
+    let managers = Vec::from_iter(overview.nodes.iter().filter(|other| other.is_manager()));
+    let others = managers
+        .iter()
+        .filter(|other| other.node.id != node.node.id && other.manager.is_some_and(|manager| manager.reachable));
+    let leader =
+        (node.is_manager() && others.count() <= managers.len() / 2).then(|| "the managers' majority".to_owned());
+    let costs =
+        Vec::from_iter(by_loss.into_iter().map(|(loss, all)| format!("data of {} ({loss})", names(all))).chain(leader));
+    (!costs.is_empty()).then(|| costs.join(", "))
+}
+
+fn is_of_kubectl(overview: &Overview, stack: &str) -> bool {
+    overview
+        .services
+        .iter()
+        .any(|service| service.stack() == stack && service.service.spec.annotations.labels.contains_key(DOCUMENT_LABEL))
+}
+
+fn one_copy(exposure: &Exposure) -> Option<Finding> {
+    // A cluster of one node has no place for an image's second copy.
+    let lone = exposure
+        .data
+        .iter()
+        .filter(|one| one.has_one_copy() && !one.is_declined && !(one.is_image && one.obstacle.is_none()));
+    let place =
+        |one: &Exposed| if one.node.is_empty() { one.name.clone() } else { format!("{} on {}", one.name, one.node) };
+    let (stack, lone) = (&exposure.stack, Vec::from_iter(lone.map(place)));
+    (!lone.is_empty()).then(|| Finding {
+        problem: format!("The stack {stack} has data with one copy: {}", names(lone)),
+        cause: "It is lost with its server.".into(),
+        advice: vec![
+            Advice::command("Give it a standby and backups", format!("skep stack protect {}", quote(stack))),
+            Advice::command("Or accept that for good", format!("skep stack protect {} --off", quote(stack))),
+        ],
+        ..Finding::new(Code::DataHasOneCopy, Object::Stack(stack.clone()))
+    })
+}
+
+fn incomplete(exposure: &Exposure) -> Option<Finding> {
+    // A failed standby has a finding of its own, and a path that is backed up has all that it can have.
+    let lacks = |one: &&Exposed| match one.obstacle {
+        Some(Obstacle::Copying | Obstacle::NodePath) => one.has_one_copy(),
+        Some(Obstacle::Failed(_)) => one.is_image,
+        Some(Obstacle::NoNode | Obstacle::PerNode | Obstacle::Elsewhere | Obstacle::Apart) => true,
+        None => one.has_one_copy() && !one.is_declined && !one.is_image,
+    };
+    let explain = |one: &Exposed| one.explanation().unwrap_or_else(|| format!("{} has one copy", one.name));
+    let (stack, mut gaps) =
+        (&exposure.stack, Vec::from_iter(exposure.data.iter().filter(lacks).take(NAMED).map(explain)));
+    let mut advice = vec![Advice::command("See what a loss would cost", format!("skep stack protection {stack}"))];
+    if !gaps.is_empty() {
+        advice.push(Advice::text(
+            "To do without, run `skep stack protect` with --standbys 0, or with --exclude and the storage",
+        ));
+    }
+    if !exposure.has_target && !exposure.protection()?.schedule.is_empty() {
+        gaps.push("it has no backups, because the cluster has no target".into());
+        advice.push(Advice::command("Add a target, which begins them", "skep backup-target add"));
+        advice.push(Advice::command("Or do without", format!("skep stack protect {stack} --backup never")));
+    }
+    let (first, others) = gaps.split_first()?;
+    Some(Finding {
+        problem: format!("The stack {stack} is only partly protected: {first}"),
+        output: others.to_vec(),
+        advice,
+        ..Finding::new(Code::ProtectionIncomplete, Object::Stack(stack.clone()))
+    })
+}
+
+/// The volumes with one copy whose services are of no stack, or of kubectl.
+fn lone_volumes(overview: &Overview) -> impl Iterator<Item = &ClusterVolume> {
+    let is_apart = |service: &&ServiceOverview| {
+        let labels = &service.service.spec.annotations.labels;
+        let is_cache = labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| {
+            [skep_proto::model::volume::EMPTY, skep_proto::model::volume::MOVE].contains(&&**policy)
+        });
+        !is_cache && (service.stack().is_empty() || labels.contains_key(DOCUMENT_LABEL))
+    };
+    let services = BTreeSet::from_iter(overview.services.iter().filter(is_apart).map(ServiceOverview::name));
+    overview.volumes.iter().map(|record| &**record).filter(move |record| {
+        let has_data = |node: &NodeOverview| {
+            node.is_ready()
+                && node.node.description.has_volume(record.name())
+                && !node.node.description.is_volume_empty(record.name())
+        };
+        record.users.iter().any(|user| services.contains(&*user.service))
+            && overview.node_of(record.owner).is_some_and(has_data)
+            && record.protection().standbys == 0
+            && record.protection().schedule.is_empty()
+            && record.backups.as_ref().is_none_or(|history| history.last.is_none())
+            && !declines(record)
+    })
+}
+
+fn lone_volume(record: &ClusterVolume) -> Finding {
+    let (name, node) = (record.name(), &record.owner_name);
+    let set = |label: &str, value: &str| format!("skep volume set {} {label}={value}", quote(name));
+    Finding {
+        outcome: Outcome::Warning,
+        problem: format!("The volume {name} has one copy, on {node}"),
+        cause: "It is lost with its server.".into(),
+        advice: vec![
+            Advice::command("Back it up daily", set(BACKUP_LABEL, "@daily")),
+            Advice::command("Give it a standby", set(STANDBY_LABEL, "1")),
+            Advice::command("Or accept that for good", set(BACKUP_LABEL, "never")),
+        ],
+        since: record.meta.created_at,
+        ..about_volume(Code::DataHasOneCopy, name, &format!("copies-{node}"))
+    }
+}
+
+fn names(mut all: Vec<String>) -> String {
+    if all.len() > NAMED {
+        let more = all.split_off(NAMED).len();
+        all.push(format!("and {more} more"));
+    }
+    all.join(", ")
+}

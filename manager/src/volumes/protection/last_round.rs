@@ -1,0 +1,88 @@
+//! Hands the volumes of a node that shuts down to a standby, without a loss. [`LastRound`] has the phases.
+
+use std::time::Duration;
+
+use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::recovery::{LastRound, Recovery};
+use skep_proto::model::standby::Standby;
+use skep_proto::model::transfer::TransferStage;
+use skep_proto::model::volume::STAY;
+use skep_proto::model::{ClusterVolume, NodeId, Timestamp};
+use skep_proto::text::clip;
+
+use super::recovery::{self, Step};
+use super::{Round, failover, standbys, working_owner};
+use crate::placement::mounts;
+use crate::placement::targets::Targets;
+use crate::store::State;
+use crate::volumes::group::{VolumeGroup, is_lost};
+
+/// Longer than a shutdown, so that each has one attempt.
+const AFTER_FAILURE: Duration = Duration::from_secs(120);
+
+/// Whether the owner should wait before it stops.
+pub fn is_pending(state: &State, record: &ClusterVolume) -> bool {
+    record.recovery.as_ref().is_some_and(|recovery| recovery.last_round.is_some())
+        || successor(state, record, state.now()).is_some()
+}
+
+pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let to = Some(successor(round.state, record, round.now)?);
+    // As a request, so that its failure stays for a while, and prevents no automatic failover.
+    let recovery = Recovery {
+        to,
+        is_last: true,
+        requested: true,
+        last_round: Some(LastRound::Stopping),
+        ..recovery::automatic(record, round.now)
+    };
+    let epoch = round.epochs.next();
+    round.change(standbys::members(round.state, record), |record| recovery::begin(record, &recovery, epoch))
+}
+
+/// The standby that can take the volume now, with its tasks.
+fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<NodeId> {
+    let owner = working_owner(state, record).filter(|owner| owner.is_shutting_down() && !record.standbys.is_empty())?;
+    let group = VolumeGroup { state, records: standbys::members(state, record) };
+    let (tasks, first) = (group.dependent_tasks(), group.records[0].name());
+    let stays = owner.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL)
+        || group.services().any(|service| mounts::policy(service) == STAY);
+    let has_failed = record.recovery_failure.as_ref().is_some_and(|failure| now.since(failure.at) < AFTER_FAILURE);
+    if tasks.is_empty() || stays || has_failed || !failover::can_begin(&group.records) || group.check_source().is_err()
+    {
+        return None;
+    }
+    let is_current = |standby: &&Standby| {
+        let node = state.nodes().get(standby.node).filter(|node| node.supports(Feature::StackProtection));
+        node.and_then(|node| node.description.transfer(first, standby.epoch))
+            .is_some_and(|report| report.stage == TransferStage::CaughtUp)
+    };
+    let nodes = Vec::from_iter(record.standbys.iter().filter(is_current).map(|standby| standby.node));
+    Targets::new(state, now).best(&nodes, &tasks).ok()
+}
+
+/// The next step before [`LastRound::Sent`].
+pub(super) fn judge(state: &State, records: &[&ClusterVolume], to: NodeId, phase: LastRound) -> Option<Step> {
+    let (first, fail) =
+        (records[0], |why: &str| Some(Step::Fail(format!("the last round before a shutdown was not sent: {why}"))));
+    let Some(standby) = state.nodes().get(to).filter(|node| !is_lost(node) && !node.is_shutting_down()) else {
+        return fail("the standby is down");
+    };
+    if standby.description.transfer(first.name(), first.epoch).is_some_and(|report| report.stage == TransferStage::Done)
+    {
+        return Some(Step::Enter(LastRound::Sent));
+    }
+    let Some(owner) = state.nodes().get(first.owner).filter(|node| !is_lost(node) && node.is_shutting_down()) else {
+        return fail("the node stopped first");
+    };
+    let seals =
+        Vec::from_iter(records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)));
+    let rounds = first.standbys.iter().filter_map(|one| standby.description.transfer(first.name(), one.epoch));
+    if let Some(report) = seals.iter().copied().chain(rounds).find(|report| report.stage == TransferStage::Failed) {
+        return fail(clip(&report.error));
+    }
+    let has_tasks = VolumeGroup { state, records: records.to_vec() }.live_tasks().next().is_some();
+    (phase == LastRound::Stopping && seals.len() == records.len() && !has_tasks)
+        .then_some(Step::Enter(LastRound::Sending))
+}

@@ -1,0 +1,179 @@
+//! The images of a recovery point, as a folder with a file for each blob. It exists on the leader during the transfer.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+use futures_util::TryStreamExt;
+use serde::Deserialize;
+use sha2::{Digest as _, Sha256};
+use skep_backend::image_transfer::SharedManifest;
+use skep_backend::protection::Content;
+use skep_operations::Backend;
+use skep_proto::chain;
+use skep_proto::digest::Digest;
+use skep_proto::model::NodeId;
+use skep_proto::model::image_transfer::ImageCopies;
+use skep_proto::model::repository::{Backup, Retention};
+use skep_proto::model::stack::points::{IMAGES, PART_LINEAGE};
+use tokio::fs;
+use tokio::io::AsyncWriteExt;
+
+use super::keeper::{Keeper, Run};
+use super::point::Point;
+use super::{failed, images};
+use crate::StackError;
+
+/// OCI image-spec, "Image Manifest".
+#[derive(Deserialize)]
+struct Manifest {
+    config: Descriptor,
+    layers: Vec<Descriptor>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    digest: Digest,
+}
+
+impl Keeper {
+    pub(super) async fn clear_scratch(&self) {
+        let Some((_, folder)) = &self.engine else { return };
+        if let Err(error) = fs::remove_dir_all(folder).await
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(folder = %folder.display(), %error, "the files of images stay");
+        }
+    }
+
+    /// Runs `work` while the scratch folder exists. The caller holds [`Self::shared`].
+    async fn with_scratch<T>(
+        &self,
+        folder: &Path,
+        work: impl Future<Output = Result<T, StackError>>,
+    ) -> Result<T, StackError> {
+        self.clear_scratch().await;
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(folder)
+            .await
+            .map_err(|error| failed(format!("cannot create {} on the leader: {error}", folder.display())))?;
+        let result = work.await;
+        self.clear_scratch().await;
+        result
+    }
+}
+
+impl Run {
+    /// Adds to the point the images that no registry has, and returns the backup of their blobs.
+    pub async fn save_images(
+        &self,
+        point: &mut Point,
+        target: &str,
+        sequence: u64,
+    ) -> Result<Option<Backup>, StackError> {
+        let Some((backend, folder)) = &self.keeper.engine else { return Ok(None) };
+        let save = async {
+            let state = self.control.state();
+            for image in crate::kept_images::of_stack(&point.wanted) {
+                if !images::can_copy(&image) {
+                    continue;
+                }
+                let holders = images::holders(backend, &*state, &image).await?;
+                if !images::is_local(&image, &holders, &state.local_images()?.images) {
+                    continue;
+                }
+                // The data is worth a backup also without it.
+                let Some((node, shared)) = holders.first() else {
+                    point.omitted.push(format!("the image {image}, which no node has,"));
+                    continue;
+                };
+                let manifest = export(backend, *node, shared, folder)
+                    .await
+                    .map_err(|error| failed(format!("cannot copy the image {image} to the leader: {error}")))?;
+                point.images.insert(image, manifest.to_string());
+            }
+            if point.images.is_empty() {
+                return Ok(None);
+            }
+            let (work, backup) =
+                (self.work()?, Backup { sequence, at: self.now(), lineage: PART_LINEAGE.into(), ..Backup::default() });
+            let (backup, pruned) = work
+                .repositories()
+                .store(&work.access(target, IMAGES)?, Content::Folder(folder.clone()), backup, Retention::default())
+                .await
+                .map_err(failed)?;
+            if let Err(error) = pruned {
+                tracing::warn!(error, "unused blobs of images stay in the target");
+            }
+            Ok(Some(backup))
+        };
+        self.keeper.with_scratch(folder, save).await
+    }
+
+    /// Installs on this node those that no node has.
+    pub async fn restore_images(&self, point: &Point, target: &str) -> Result<(), StackError> {
+        let (Some((backend, folder)), Some(id)) = (&self.keeper.engine, &point.blobs) else { return Ok(()) };
+        let mut missing = Vec::new();
+        for (image, manifest) in &point.images {
+            if images::holders(backend, &*self.control.state(), image).await?.is_empty() {
+                missing.push((image, manifest));
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let _shared = self.keeper.shared.lock().await;
+        let restore = async {
+            let (work, blobs) = (self.work()?, folder.join("blobs"));
+            work.repositories()
+                .fetch(&work.access(target, IMAGES)?, id, blobs.clone())
+                .await
+                .map_err(|why| failed(format!("cannot fetch the images to the leader: {why}")))?;
+            for (image, manifest) in missing {
+                backend.engine.import_blobs(image, manifest, &blobs).await.map_err(|error| {
+                    failed(format!("cannot restore the image {image} on the leader: {}", chain(&error)))
+                })?;
+            }
+            Ok(())
+        };
+        self.keeper.with_scratch(folder, restore).await
+    }
+
+    /// To its node, a restored image looks like a pulled one.
+    pub async fn record_images(&self, point: &Point) -> Result<(), StackError> {
+        let known = self.control.current_state().await?.local_images()?.images;
+        let new = BTreeMap::from_iter(
+            point
+                .images
+                .keys()
+                .filter(|image| !known.contains_key(*image))
+                .map(|image| (image.clone(), Some(ImageCopies::default()))),
+        );
+        if new.is_empty() { Ok(()) } else { images::record(&*self.control, &new).await }
+    }
+}
+
+/// Returns the digest of the manifest.
+async fn export(backend: &Backend, node: NodeId, shared: &SharedManifest, folder: &Path) -> io::Result<Digest> {
+    let (Manifest { config, layers }, own) = (serde_json::from_slice(&shared.manifest)?, Digest::of(&shared.manifest));
+    fs::write(folder.join(own.to_string()), &shared.manifest).await?;
+    let index = shared.index.as_ref().map(|index| index.parse::<Digest>()).transpose().map_err(io::Error::other)?;
+    for digest in Vec::from_iter(layers.into_iter().chain([config]).map(|blob| blob.digest).chain(index)) {
+        let path = folder.join(digest.to_string());
+        if fs::try_exists(&path).await? {
+            continue;
+        }
+        let mut parts = backend.remote.image_blob(node, &digest.to_string(), 0).await.map_err(io::Error::other)?;
+        let (mut file, mut hasher) = (fs::File::create(path).await?, Sha256::new());
+        while let Some(part) = parts.try_next().await? {
+            hasher.update(&part);
+            file.write_all(&part).await?;
+        }
+        file.flush().await?;
+        if hex::encode(hasher.finalize()) != digest.hex() {
+            return Err(io::Error::other(format!("its blob {digest} is damaged")));
+        }
+    }
+    Ok(own)
+}

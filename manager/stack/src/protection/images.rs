@@ -1,0 +1,230 @@
+//! Keeps the images that no registry has on two nodes, also after a loss.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_backend::ControlPlane;
+use skep_backend::image_transfer::SharedManifest;
+use skep_backend::state::ClusterState;
+use skep_manifest::stack::STACK_LABEL;
+use skep_operations::{Backend, documents};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::image_transfer::{FetchImage, ImageCopies, LocalImages};
+use skep_proto::model::{Node, NodeId, NodeState, sent_files};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::StackError;
+
+const COPIES: usize = 2;
+/// Nodes that are asked for an image: those that had it, the managers, those that run it, and then any.
+const ASKED: usize = 32;
+const ANSWER: Duration = Duration::from_secs(5);
+const TRANSFER: Duration = Duration::from_secs(1800);
+/// Nodes that are tried for a further copy in one pass.
+const CANDIDATES: usize = 3;
+/// Between two passes while a copy is missing, and otherwise: somebody may have removed an image.
+const INTERVAL: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(900));
+/// So many fit into the document.
+const MAX_IMAGES: usize = 3000;
+
+/// Its task begins with the first image that has a digest.
+#[derive(Default)]
+pub struct ImageKeeper {
+    /// Of what decides which images are needed, and where they can be.
+    fingerprint: watch::Sender<u64>,
+    task: Option<AbortOnDropHandle<()>>,
+}
+
+impl ImageKeeper {
+    pub fn look(&mut self, backend: &Backend, state: &dyn ClusterState) {
+        let (services, mut hasher) = (state.services(), DefaultHasher::new());
+        let images = BTreeSet::from_iter(
+            services.iter().flat_map(|service| service.spec.task.images()).filter(|image| image.contains('@')),
+        );
+        let nodes = Vec::from_iter(state.nodes().iter().filter(|node| can_keep(node)).map(|node| node.id));
+        let record = state
+            .document(&skep_proto::model::document::Kind::Images.path("", LocalImages::NAME))
+            .map(|document| document.meta.version.0);
+        (&images, nodes, record).hash(&mut hasher);
+        self.fingerprint.send_if_modified(|known| std::mem::replace(known, hasher.finish()) != *known);
+        if self.task.is_none() && (!images.is_empty() || record.is_some()) {
+            self.task =
+                Some(AbortOnDropHandle::new(skep_io::task::spawn(keep(backend.clone(), self.fingerprint.subscribe()))));
+        }
+    }
+}
+
+async fn keep(backend: Backend, mut changes: watch::Receiver<u64>) {
+    // The images that need no look before the interval has passed, unless one of their nodes is lost.
+    let (mut settled, mut since) = (BTreeSet::new(), tokio::time::Instant::now());
+    loop {
+        if since.elapsed() >= INTERVAL.1 {
+            (settled, since) = (BTreeSet::new(), tokio::time::Instant::now());
+        }
+        let is_complete = pass(&backend, &mut settled).await.unwrap_or_else(|error| {
+            tracing::info!(%error, "the copies of images are not recorded");
+            false
+        });
+        _ = timeout(if is_complete { INTERVAL.1 } else { INTERVAL.0 }, changes.changed()).await;
+    }
+}
+
+/// Returns whether all images have the copies that the cluster has nodes for.
+async fn pass(backend: &Backend, settled: &mut BTreeSet<String>) -> Result<bool, StackError> {
+    let control = backend.control()?;
+    let state = control.current_state().await?;
+    let (view, known) = (Arc::clone(&state), state.local_images()?.images);
+    let needed = skep_io::task::spawn_blocking(move || needed(&*view)).await.map_err(crate::stacks::internal)?;
+    let unneeded = BTreeMap::from_iter(
+        known.keys().filter(|image| needed.iter().all(|(other, _)| other != *image)).map(|image| (image.clone(), None)),
+    );
+    let mut is_complete = true;
+    for (image, stack) in needed {
+        let is_safe = |copies: &ImageCopies| {
+            copies
+                .nodes
+                .iter()
+                .filter_map(|node| state.node(*node))
+                .filter(|node| can_keep(node) || node.state == NodeState::Unknown)
+                .count()
+                >= COPIES
+        };
+        if !settled.insert(image.clone()) && known.get(&image).is_none_or(is_safe) {
+            continue;
+        }
+        let holders = holders(backend, &*state, &image).await?;
+        if is_local(&image, &holders, &known) {
+            let copies =
+                replicate(backend, &*state, &image, stack, holders.into_iter().map(|(node, _)| node).collect()).await;
+            is_complete &= copies.error.is_empty();
+            if known.get(&image) != Some(&copies) {
+                record(&*control, &[(image, Some(copies))].into()).await?;
+            }
+        }
+    }
+    if !unneeded.is_empty() {
+        record(&*control, &unneeded).await?;
+    }
+    Ok(is_complete)
+}
+
+/// `None` ends the entry of an image.
+pub async fn record(
+    control: &dyn ControlPlane,
+    changes: &BTreeMap<String, Option<ImageCopies>>,
+) -> Result<(), StackError> {
+    let next = |stored: Option<LocalImages>| {
+        let mut all = stored.unwrap_or_default();
+        for (image, copies) in changes {
+            all.images.remove(image);
+            all.images.extend(copies.clone().map(|copies| (image.clone(), copies)));
+        }
+        Ok(all)
+    };
+    Ok(documents::change(control, ("", LocalImages::NAME), next).await.map(drop)?)
+}
+
+/// Those of services first, then those of revisions; each with its stack.
+fn needed(state: &dyn ClusterState) -> Vec<(String, Option<String>)> {
+    let services = state.services();
+    let running = services.iter().flat_map(|service| {
+        service
+            .spec
+            .task
+            .images()
+            .map(|image| (image.to_owned(), service.spec.annotations.labels.get(STACK_LABEL).cloned()))
+    });
+    let (kept, mut seen) = (
+        crate::kept_images::with_stacks(state).into_iter().map(|(image, stack)| (image, Some(stack))),
+        BTreeSet::new(),
+    );
+    running.chain(kept).filter(|(image, _)| can_copy(image) && seen.insert(image.clone())).take(MAX_IMAGES).collect()
+}
+
+/// A tag alone may stand for another image on each node, and each node has skep's own.
+pub fn can_copy(image: &str) -> bool {
+    image
+        .parse::<skep_proto::reference::Reference>()
+        .is_ok_and(|reference| reference.digest().is_some() && !reference.is_builtin())
+}
+
+pub fn is_local(image: &str, holders: &[(NodeId, SharedManifest)], known: &BTreeMap<String, ImageCopies>) -> bool {
+    known.contains_key(image) || sent_files::is_image(image) || holders.iter().any(|(_, manifest)| manifest.is_local)
+}
+
+/// Nodes that have the image, in the order of [`ASKED`].
+pub async fn holders(
+    backend: &Backend,
+    state: &dyn ClusterState,
+    image: &str,
+) -> Result<Vec<(NodeId, SharedManifest)>, StackError> {
+    let recorded = state.local_images()?.images.remove(image).unwrap_or_default().nodes;
+    let users = state.services().into_iter().filter(|service| service.spec.task.images().any(|own| own == image));
+    let running =
+        BTreeSet::from_iter(users.flat_map(|service| state.tasks_of(service.id)).filter_map(|task| task.node));
+    let mut nodes = Vec::from_iter(state.nodes().into_iter().filter(|node| node.state == NodeState::Ready));
+    nodes.sort_by_key(|node| {
+        (!recorded.contains(&node.id), node.manager.is_none(), !running.contains(&node.id), node.id)
+    });
+    // A node that does not answer is no copy to count on.
+    let ask = |node: NodeId| async move {
+        Some((node, timeout(ANSWER, backend.remote.image(node, image, None)).await.ok()?.ok()?.manifest?))
+    };
+    let questions = Vec::from_iter(nodes.iter().take(ASKED).map(|node| ask(node.id)));
+    Ok(join_all(questions).await.into_iter().flatten().collect())
+}
+
+async fn replicate(
+    backend: &Backend,
+    state: &dyn ClusterState,
+    image: &str,
+    stack: Option<String>,
+    mut nodes: Vec<NodeId>,
+) -> ImageCopies {
+    if nodes.is_empty() {
+        return ImageCopies { nodes, error: "no node that is up has it".into() };
+    }
+    let mut others =
+        Vec::from_iter(state.nodes().into_iter().filter(|node| can_keep(node) && !nodes.contains(&node.id)));
+    // In a large cluster, images are looked for on managers.
+    others.sort_by_key(|node| (node.manager.is_none(), node.id));
+    let mut error = String::new();
+    for node in others.into_iter().take(CANDIDATES) {
+        if nodes.len() >= COPIES {
+            break;
+        }
+        match timeout(TRANSFER, deliver(backend, image, stack.clone(), node.id))
+            .await
+            .unwrap_or_else(|late| Err(late.to_string()))
+        {
+            Ok(()) => {
+                nodes.push(node.id);
+                error.clear();
+            }
+            Err(why) => error = format!("{}: {why:.200}", node.description.hostname),
+        }
+    }
+    nodes.truncate(COPIES);
+    nodes.sort_unstable();
+    ImageCopies { nodes, error }
+}
+
+async fn deliver(backend: &Backend, reference: &str, stack: Option<String>, node: NodeId) -> Result<(), String> {
+    let offers = async { backend.control()?.offer_image(reference, &[node]).await };
+    let image = offers.await.map_err(|error| error.to_string())?.pop().unwrap_or_default();
+    backend
+        .remote
+        .fetch_image(node, &FetchImage { reference: reference.to_owned(), image, stack })
+        .await
+        .map_err(|error| error.to_string())
+}
+
+/// An earlier release would let containers run on sent files.
+fn can_keep(node: &Node) -> bool {
+    node.state == NodeState::Ready && node.supports(Feature::Compose)
+}

@@ -1,0 +1,250 @@
+//! The protection of stacks (docs/protection.md): what clients ask for, and the leader's [`Keeper`], which does it.
+//!
+//! | file | job |
+//! |---|---|
+//! | `keeper` | starts the jobs that are due, and runs them while this manager leads |
+//! | `backup`, `restore`, `garbage` | those jobs |
+//! | `point` | what a recovery point holds |
+//! | `copy`, `placement` | pure: a point under another name, and on other nodes |
+//! | `images`, `image_files` | second copies and backups of the images that no registry has |
+//!
+//! Standbys are the managers' planner's: it passes the policy on to the stack's volumes.
+
+mod backup;
+mod copy;
+mod garbage;
+mod image_files;
+mod images;
+mod keeper;
+mod placement;
+mod point;
+mod restore;
+#[cfg(test)]
+mod tests;
+
+pub use self::keeper::Keeper;
+
+use std::sync::Arc;
+
+use skep_backend::exposure::{Exposure, data};
+use skep_backend::state::ClusterState;
+use skep_backend::{ControlError, ControlPlane};
+use skep_operations::documents;
+use skep_plan::{Wanted, listed};
+use skep_proto::labels::{BACKUP_LABEL, DOCUMENT_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
+use skep_proto::model::backup::{BackupHistory, BackupList};
+use skep_proto::model::stack::points::{self, Points, Stage, Work};
+use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::stack::{self, Stack, StackChange, policy};
+use skep_proto::model::{Service, ServiceSpec};
+
+use crate::observe::is_of;
+use crate::settings::require_managers;
+use crate::{StackError, is_stack_name};
+
+/// The error of a job that a client has ended.
+pub const CANCELLED: &str = "it was cancelled";
+
+/// Replaces the policy of a stack, or without a name the cluster's default.
+///
+/// # Errors
+/// For an invalid policy, an unknown stack, and while a manager runs an earlier release.
+pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy: Policy) -> Result<(), StackError> {
+    let (state, work) = (control.current_state().await?, control.protect()?.points());
+    require_managers(&*state)?;
+    policy
+        .check()
+        .and_then(|()| work.next_run(&BackupHistory::default(), &policy.protection()))
+        .map_err(StackError::Invalid)?;
+    if policy.is_on && !policy.protection().target.is_empty() {
+        work.access(&policy.protection().target, points::REPOSITORY)?;
+    }
+    let Some(stack) = stack else {
+        return Ok(documents::change(control, ("", policy::DEFAULT), |_| Ok(policy.clone())).await.map(drop)?);
+    };
+    let services = services(&*state, stack);
+    if !is_stack_name(stack) || (services.is_empty() && state.document(&Stack::path(stack)).is_none()) {
+        return Err(no_stack(stack));
+    }
+    check_applied(&services)?;
+    let known = self::policy(&*state, Some(stack))?.unwrap_or_default();
+    let storage = Vec::from_iter(Exposure::of(&*state, stack).data.into_iter().map(|one| one.name));
+    if let Some(name) = policy
+        .exclude
+        .difference(&known.exclude)
+        .chain(policy.live.difference(&known.live))
+        .find(|name| !storage.contains(name))
+    {
+        return Err(StackError::Invalid(format!(
+            "the stack {stack} has no storage {name}: `skep stack protection {stack}` lists it"
+        )));
+    }
+    let next = |stored: Option<Stack>| {
+        Ok(Stack { protection: Some(policy.clone()), ..stored.unwrap_or_else(|| Stack::new(stack)) })
+    };
+    Ok(documents::change(control, (stack, stack::NAME), next).await.map(drop)?)
+}
+
+/// What [`set_policy`] has stored.
+///
+/// # Errors
+/// When the document cannot be read.
+pub fn policy(state: &dyn ClusterState, stack: Option<&str>) -> Result<Option<Policy>, StackError> {
+    Ok(match stack {
+        Some(stack) => state.stack(stack)?.protection,
+        None => state.document(&Policy::default_path()).map(|stored| stored.read()).transpose()?,
+    })
+}
+
+/// # Errors
+/// For a stack of which the cluster knows nothing.
+pub fn exposure(state: &dyn ClusterState, stack: &str) -> Result<Exposure, StackError> {
+    let is_known = [Stack::path(stack), Points::path(stack)].iter().any(|path| state.document(path).is_some());
+    if is_known || !services(state, stack).is_empty() { Ok(Exposure::of(state, stack)) } else { Err(no_stack(stack)) }
+}
+
+/// The recovery points of all stacks in a target. Without its name, that is the one of `stack`, or the only one.
+///
+/// # Errors
+/// When the target cannot be read.
+pub async fn list(control: &dyn ControlPlane, stack: &str, target: &str) -> Result<BackupList, StackError> {
+    let (state, work) = (control.current_state().await?, control.protect()?.points());
+    let access = work.access(&target_of(&*state, stack, target)?, points::REPOSITORY)?;
+    let latest = state.points(stack)?.history.last.unwrap_or_default().id;
+    Ok(access.list(work.repositories().list(&access, &latest).await.map_err(failed)?))
+}
+
+/// Stores a job for the leader, and returns its number.
+///
+/// # Errors
+/// While the stack has another, and for what cannot succeed.
+pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> Result<u64, StackError> {
+    let state = control.current_state().await?;
+    require_managers(&*state)?;
+    if !is_stack_name(stack) {
+        return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
+    }
+    if matches!(work, Work::Backup { .. }) && services(&*state, stack).is_empty() {
+        return Err(no_stack(stack));
+    }
+    if !matches!(work, Work::Restore(_)) && state.document(&skep_proto::model::backup::restored_path()).is_some() {
+        return Err(failed(
+            "the cluster was restored from a backup, and writes to no target until `skep backup-target resume`",
+        ));
+    }
+    check_applied(&services(&*state, stack))?;
+    let (Work::Backup { target, .. } | Work::Remove { target, .. } | Work::Restore(points::Restore { target, .. })) =
+        &mut work;
+    *target = control.protect()?.points().access(&target_of(&*state, stack, target)?, points::REPOSITORY)?.target;
+    let begun = change(control, stack, |points| {
+        if points.running().is_some() {
+            let command = if points.is_restoring() { "restore" } else { "backup" };
+            return Err(format!(
+                "a {command} of the stack {stack} is in progress: wait for it, or end it with `skep stack {command} {stack} --cancel`"
+            ));
+        }
+        points.begin(work.clone());
+        Ok(())
+    });
+    Ok(begun.await?.job.map_or(0, |job| job.number))
+}
+
+/// # Errors
+/// Without a job, and once a restore has begun to replace data.
+pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), StackError> {
+    let cancel = |points: &mut Points| match &mut points.job {
+        Some(job) if job.stage <= Stage::Fetching => {
+            (job.stage, job.error) = (Stage::Ending, Some(CANCELLED.into()));
+            Ok(())
+        }
+        Some(job) if job.stage != Stage::Ended => Err("it is about to end, so it is too late to cancel".to_owned()),
+        Some(_) | None => Err(format!("the stack {stack} has no backup or restore in progress")),
+    };
+    change(control, stack, cancel).await.map(drop)
+}
+
+/// What a plan says about the protection that the stack has after `change`.
+pub(crate) fn note(
+    wanted: &Wanted,
+    change: &StackChange,
+    state: &dyn ClusterState,
+) -> Result<Option<String>, StackError> {
+    let (name, before) = (&wanted.name, state.stack(&wanted.name)?);
+    let after = before.clone().with(change.clone()).protection;
+    if after != before.protection {
+        let is_on = after.is_some_and(|policy| policy.is_on);
+        return Ok(Some(match is_on {
+            true => {
+                format!("x-protect sets the stack's protection: `skep stack protection {name}` shows how far it is")
+            }
+            false => "x-protect declines the stack's protection".to_owned(),
+        }));
+    }
+    if after.is_some() || wanted.checkout.is_none() || state.document(&Policy::default_path()).is_some() {
+        return Ok(None);
+    }
+    // Data that the stack has already is a finding, and a label of a volume is a decision.
+    let mounts = Vec::from_iter(wanted.services.values().flat_map(ServiceSpec::mounts));
+    let has_labels = |volume: &str| {
+        mounts
+            .iter()
+            .filter(|mount| mount.source == volume)
+            .flat_map(|mount| &mount.volume)
+            .any(|options| options.labels.contains_key(BACKUP_LABEL) || options.labels.contains_key(STANDBY_LABEL))
+    };
+    let present = data::storage(services(state, name).iter().map(|service| &service.spec));
+    let mut new = data::storage(wanted.services.values());
+    new.retain(|one| !one.volume().is_some_and(has_labels) && present.iter().all(|old| old.key() != one.key()));
+    let names = Vec::from_iter(new.into_iter().map(|one| one.name));
+    Ok((!names.is_empty()).then(|| {
+        format!("{} will have one copy: `skep stack protect {name}` adds a standby and backups", listed(&names, "and"))
+    }))
+}
+
+/// Without those of `skep service run`.
+fn services(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
+    let mut all = state.services();
+    all.retain(|one| is_of(&one.spec.annotations, stack) && !one.spec.annotations.labels.contains_key(RUN_OF_LABEL));
+    all
+}
+
+/// The objects of kubectl are no release that a restore could apply.
+fn check_applied(services: &[Arc<Service>]) -> Result<(), StackError> {
+    match services.iter().find(|service| service.spec.annotations.labels.contains_key(DOCUMENT_LABEL)) {
+        Some(service) => Err(failed(format!(
+            "{} is managed by kubectl: annotations protect its claims, and `skep cluster backup` its objects",
+            service.spec.annotations.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Empty for the only one. A second target does not end the backups to the first.
+fn target_of(state: &dyn ClusterState, stack: &str, asked: &str) -> Result<String, StackError> {
+    let named = state.policy(stack)?.unwrap_or_default().protection().target;
+    let exists = |used: &String| {
+        state.cluster().is_some_and(|cluster| cluster.backup_targets.iter().any(|target| target.name == *used))
+    };
+    let used = Some(state.points(stack)?.history.target).filter(exists);
+    Ok([asked.to_owned(), named].into_iter().chain(used).find(|name| !name.is_empty()).unwrap_or_default())
+}
+
+async fn change(
+    control: &dyn ControlPlane,
+    stack: &str,
+    change: impl Fn(&mut Points) -> Result<(), String>,
+) -> Result<Points, StackError> {
+    let next = |stored: Option<Points>| {
+        let mut points = stored.unwrap_or_default();
+        change(&mut points).map(|()| points).map_err(ControlError::FailedPrecondition)
+    };
+    Ok(documents::change(control, (stack, points::NAME), next).await?)
+}
+
+fn no_stack(stack: &str) -> StackError {
+    StackError::NotFound(format!("nothing found in stack: {stack}"))
+}
+
+fn failed(why: impl Into<String>) -> StackError {
+    ControlError::FailedPrecondition(why.into()).into()
+}

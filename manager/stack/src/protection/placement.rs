@@ -1,0 +1,107 @@
+//! Chooses the nodes for the parts of a restore, and points the specs to them. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_backend::exposure::data::Copies;
+use skep_backend::state::{ClusterState, GroupFit, ServiceGroup};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::storage::SLOT;
+use skep_proto::model::{NodeId, NodeState, ServiceMode, ServiceSpec};
+
+use super::point::{Part, Point};
+use super::services;
+
+/// The id of a node for the record of each part. Data stays on its present node if that is up; otherwise the parts that
+/// shared a node share one again.
+pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Result<BTreeMap<String, String>, String> {
+    let (stack, copies) = (&point.wanted.name, Copies::of(state));
+    // Where the point's specs have a folder counts only if the present ones do not have it.
+    let present = copies.data(stack, services(state, stack).iter().map(|service| &service.spec));
+    let data = [present, copies.data(stack, point.wanted.services.values())].concat();
+    let (mut chosen, mut homeless) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+    for part in &point.parts {
+        let owner = data.iter().filter_map(|one| one.place.source()).find(|(name, _)| **name == part.record);
+        match owner.and_then(|(_, node)| state.node(node)) {
+            Some(node) if node.state == NodeState::Ready => _ = chosen.insert(&part.record, node.id),
+            Some(node) if !node_is_off => {
+                return Err(format!(
+                    "node {} may only be cut off, and still write to {}: make sure that it is off, and add --node-is-off",
+                    node.description.hostname, part.name
+                ));
+            }
+            Some(_) | None => homeless.entry(&part.node).or_default().push(part),
+        }
+    }
+    let able = Vec::from_iter(
+        state
+            .nodes()
+            .into_iter()
+            .filter(|node| node.state == NodeState::Ready && node.supports(Feature::StackProtection)),
+    );
+    for (hostname, parts) in homeless {
+        let sibling =
+            point.parts.iter().filter(|part| part.node == *hostname).find_map(|part| chosen.get(&part.record)).copied();
+        let unused = || able.iter().filter(|node| chosen.values().all(|used| *used != node.id));
+        let namesake = unused().find(|node| node.description.hostname == *hostname);
+        let preferred =
+            sibling.or(namesake.or_else(|| if chosen.is_empty() { None } else { unused().next() }).map(|node| node.id));
+        let users = point.wanted.services.values().filter(|spec| parts.iter().any(|part| part.is_mounted_by(spec)));
+        let group = ServiceGroup {
+            services: users.map(on_one_node).collect(),
+            nodes: able.iter().map(|node| node.id).collect(),
+            preferred,
+        };
+        let node = match state.fit(&[group]).pop() {
+            Some(GroupFit::Node(node)) => node,
+            Some(GroupFit::NoNodeFor(service, why)) => return Err(format!("no node can run {service}: {why}")),
+            Some(GroupFit::NotTogether(why)) => {
+                return Err(format!("no node can run all services that had their data on {hostname}: {why}"));
+            }
+            None => return Err("no node is ready".into()),
+        };
+        chosen.extend(parts.into_iter().map(|part| (&part.record, node)));
+    }
+    Ok(chosen.into_iter().map(|(record, node)| (record.clone(), node.to_string())).collect())
+}
+
+/// Replicas with a volume each need not share a node.
+fn on_one_node(spec: &ServiceSpec) -> ServiceSpec {
+    let mut spec = ServiceSpec { storage: None, ..spec.clone() };
+    if spec.mounts().any(|mount| mount.source.contains(SLOT))
+        && let ServiceMode::Replicated { replicas } = &mut spec.mode
+    {
+        *replicas = 1;
+    }
+    spec
+}
+
+pub fn node_of(part: &Part, chosen: &BTreeMap<String, String>) -> Option<NodeId> {
+    chosen.get(&part.record)?.parse().ok()
+}
+
+/// Replaces the nodes that the specs are tied to. A service that only read a path of nodes that are gone runs anywhere.
+pub fn adapt(point: &mut Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) {
+    let (Point { wanted, parts, nodes: hostnames, .. }, nodes) = (point, state.nodes());
+    let successor = |old: &NodeId| {
+        let hostname = hostnames.get(&old.to_string());
+        let same = nodes
+            .iter()
+            .find(|node| node.id == *old)
+            .or_else(|| nodes.iter().find(|node| Some(&node.description.hostname) == hostname));
+        same.map(|node| node.id).or_else(|| node_of(parts.iter().find(|part| Some(&part.node) == hostname)?, chosen))
+    };
+    for spec in wanted.services.values_mut() {
+        let own = parts
+            .iter()
+            .filter(|part| part.is_mounted_by(spec))
+            .min_by_key(|part| part.folder.is_none())
+            .and_then(|part| node_of(part, chosen));
+        let Some(storage) = &mut spec.storage else { continue };
+        storage.home = storage.home.and_then(|home| own.or_else(|| successor(&home)));
+        storage.nodes = match (&storage.nodes[..], own) {
+            ([], _) => Vec::new(),
+            ([_], Some(own)) => vec![own],
+            (several, own) => Vec::from_iter(BTreeSet::from_iter(several.iter().filter_map(successor).chain(own))),
+        };
+    }
+}

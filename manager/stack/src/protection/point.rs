@@ -1,0 +1,217 @@
+//! What a recovery point holds beside its parts. The format is stored in targets, so fields may only be added.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use skep_backend::state::ClusterState;
+use skep_docker_json::as_json;
+use skep_docker_json::credentials::Credentials;
+use skep_plan::{FileWanted, How, Prune, Wanted, version_of};
+use skep_proto::labels::FILE_LABEL;
+use skep_proto::model::container::Mount;
+use skep_proto::model::follow::Follow;
+use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::storage::Storage;
+use skep_proto::model::{FileKind, Labels, NetworkSpec, SecretSpec, ServiceSpec};
+
+use super::{failed, services};
+use crate::messages::{Base64, FileContent};
+use crate::observe::{is_of, with_network_names};
+use crate::revisions::History;
+use crate::{Request, ResolveImage, StackError};
+
+const FORMAT: u32 = 1;
+
+/// It has secrets, and so no `Debug`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Point {
+    format: u32,
+    pub revision: u64,
+    /// The services as they ran, with their networks and the names of their secrets and configs.
+    pub wanted: Wanted,
+    /// Of [`Wanted::files`], also of the external ones.
+    pub contents: Vec<FileContent>,
+    #[serde(with = "as_json")]
+    pub external_networks: BTreeMap<String, NetworkSpec>,
+    /// As [`Request::credentials`].
+    pub credentials: BTreeMap<String, String>,
+    /// With the policy that was in force.
+    pub stack: Stack,
+    /// The repository that it followed.
+    pub followed: Option<String>,
+    /// The host names of the nodes that its specs and parts name, by id.
+    pub nodes: BTreeMap<String, String>,
+    pub parts: Vec<Part>,
+    /// Storage that is in no part.
+    pub omitted: Vec<String>,
+    /// The backup with the blobs of the images that no registry has.
+    pub blobs: Option<String>,
+    /// The digests of their manifests, by reference.
+    pub images: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Part {
+    /// As the file has it.
+    pub name: String,
+    /// The name of its record, and that of its repository. They differ in a copy of the stack.
+    pub record: String,
+    pub repository: String,
+    /// The path of its node; `None` for a volume.
+    pub folder: Option<String>,
+    pub is_file: bool,
+    /// Host name.
+    pub node: String,
+    pub backup: String,
+    /// From `skep volume set`.
+    pub settings: Labels,
+}
+
+impl Point {
+    /// Without parts and images. `secret` returns one with its content.
+    pub fn of(
+        state: &dyn ClusterState,
+        stack: &str,
+        secret: impl Fn(&str) -> Option<SecretSpec>,
+    ) -> Result<Self, StackError> {
+        let last = History::of(state, stack)?.revisions.pop().unwrap_or_default();
+        let (mut wanted, mut point) = (
+            Wanted { name: stack.to_owned(), services: BTreeMap::new(), ..last.wanted },
+            Self { format: FORMAT, revision: last.number, ..Self::default() },
+        );
+        let own = Request { wanted: Wanted { name: stack.to_owned(), ..Wanted::default() }, ..Request::default() };
+        for service in services(state, stack) {
+            let (name, mut credentials) = (&service.spec.annotations.name, Credentials::default());
+            for image in service.spec.task.images() {
+                crate::credentials::for_image(&own, name, image, state)
+                    .iter()
+                    .for_each(|auth| credentials.insert(image, auth));
+            }
+            point.credentials.extend((!credentials.is_empty()).then(|| (name.clone(), credentials.header())));
+            let nodes = service
+                .spec
+                .storage
+                .iter()
+                .flat_map(|storage| storage.nodes.iter().chain(&storage.home))
+                .filter_map(|node| state.node(*node));
+            point.nodes.extend(nodes.map(|node| (node.id.to_string(), node.description.hostname.clone())));
+            wanted.services.insert(name.clone(), with_network_names(&service.spec, state));
+        }
+        let attached = BTreeSet::from_iter(
+            wanted.services.values().flat_map(|spec| &spec.task.networks).map(|network| &network.target),
+        );
+        for network in state.networks().iter().filter(|network| {
+            attached.contains(&network.spec.annotations.name)
+                && !["host", "bridge", "none"].contains(&&*network.spec.annotations.name)
+        }) {
+            let all = if is_of(&network.spec.annotations, stack) {
+                &mut wanted.networks
+            } else {
+                &mut point.external_networks
+            };
+            all.entry(network.spec.annotations.name.clone()).or_insert_with(|| network.spec.clone());
+        }
+        wanted.external_networks = point.external_networks.keys().cloned().collect();
+        point.add_files(wanted, state, secret);
+        point.stack = Stack { protection: state.policy(stack)?, ..state.stack(stack)? };
+        point.followed = state
+            .document(&Follow::path(stack))
+            .map(|stored| stored.read::<Follow>())
+            .transpose()?
+            .map(|follow| follow.source.url);
+        Ok(point)
+    }
+
+    /// Names lose their versions, as in a file: the restore finds or creates the version with that content.
+    fn add_files(&mut self, wanted: Wanted, state: &dyn ClusterState, secret: impl Fn(&str) -> Option<SecretSpec>) {
+        let (configs, mut names, mut files) = (state.configs(), BTreeMap::new(), Vec::<FileWanted>::new());
+        for (kind, name) in BTreeSet::from_iter(wanted.references()) {
+            let found = match kind {
+                FileKind::Secret => secret(&name).map(|spec| (spec.annotations, spec.templating, spec.data.0)),
+                FileKind::Config => configs.iter().find(|config| config.spec.annotations.name == name).map(|config| {
+                    (config.spec.annotations.clone(), config.spec.templating.clone(), config.spec.data.clone())
+                }),
+            };
+            // A route may name a secret that does not exist.
+            let Some((annotations, templating, data)) = found else { continue };
+            let has_content = is_of(&annotations, &wanted.name);
+            let declared = wanted.files.iter().find(|file| {
+                has_content
+                    && file.has_content
+                    && file.kind == kind
+                    && version_of(&name, &file.name).is_some()
+                    && !files.contains(file)
+            });
+            let key = annotations.labels.get(FILE_LABEL).unwrap_or(&name).clone();
+            let file = declared.cloned().unwrap_or_else(|| FileWanted {
+                kind,
+                key,
+                name: name.clone(),
+                is_named: true,
+                has_content,
+            });
+            names.insert((kind, name), file.name.clone());
+            files.push(file);
+            let template_driver = templating.map(|driver| driver.name).filter(|name| !name.is_empty());
+            self.contents.push(FileContent {
+                labels: annotations.labels,
+                template_driver,
+                data: Base64(data.to_vec()),
+            });
+        }
+        self.wanted = Wanted { files, ..wanted.resolved(&names) };
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("all its keys are text")
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, StackError> {
+        #[derive(Deserialize)]
+        struct Head {
+            format: u32,
+        }
+        // serde's text may quote a secret.
+        let damaged = |error: serde_json::Error| {
+            failed(format!("the recovery point cannot be read at byte {}: choose another", error.column()))
+        };
+        match serde_json::from_slice::<Head>(bytes).map_err(damaged)?.format {
+            FORMAT => serde_json::from_slice(bytes).map_err(damaged),
+            later => Err(failed(format!("the recovery point has format {later}: upgrade skep first"))),
+        }
+    }
+
+    /// The apply that brings its release back.
+    pub fn request(&self, id: &str) -> Request {
+        let contents = self
+            .wanted
+            .files
+            .iter()
+            .zip(&self.contents)
+            .map(|(file, content)| file.has_content.then(|| content.clone()));
+        Request {
+            wanted: Wanted {
+                is_return: true,
+                scope: self.wanted.origins.values().flatten().cloned().collect(),
+                ..self.wanted.clone()
+            },
+            contents: contents.collect(),
+            source: format!("recovery point {id:.8}"),
+            how: How { force: true, prune: Prune::Labelled },
+            credentials: self.credentials.clone(),
+            resolve: ResolveImage::Never,
+            ..Request::default()
+        }
+    }
+}
+
+impl Part {
+    pub fn is_mounted_by(&self, spec: &ServiceSpec) -> bool {
+        match &self.folder {
+            Some(folder) => {
+                spec.mounts().filter_map(Mount::host_path).any(|path| std::path::Path::new(path).starts_with(folder))
+            }
+            None => Storage::of_service(spec).any(|storage| storage.is_in(&self.record)),
+        }
+    }
+}

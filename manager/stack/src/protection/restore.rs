@@ -1,0 +1,346 @@
+//! Restores a recovery point. All is fetched and checked beside the running stack. Only then are its services removed,
+//! the data replaced, and the point's release applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_backend::ControlError;
+use skep_backend::protection::PartRestore;
+use skep_backend::state::ClusterState;
+use skep_operations::documents;
+use skep_plan::{How, Prune, Refusal};
+use skep_proto::command_line::quote;
+use skep_proto::labels::BACKUP_TARGET_LABEL;
+use skep_proto::model::container::Driver;
+use skep_proto::model::follow::Follow;
+use skep_proto::model::recovery::Origin;
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::stack::points::{Job, REPOSITORY, Restore, Stage};
+use skep_proto::model::stack::{self, Stack};
+use skep_proto::model::transfer::TransferStage;
+use skep_proto::model::{Annotations, ClusterVolume, ConfigSpec, FileKind, NodeState, SecretSpec, Service};
+use tokio::time::sleep;
+
+use super::keeper::{Run, is_temporary};
+use super::point::{Part, Point};
+use super::{copy, failed, placement, services};
+use crate::observe::{self, is_of};
+use crate::record::Apply;
+use crate::{Request, StackError};
+
+/// Between two attempts to read the point while the stack is stopped.
+const RETRY: Duration = Duration::from_secs(5);
+
+impl Run {
+    pub async fn restore(&self, restore: &Restore, job: &Job) -> Result<(), StackError> {
+        let (mut point, mut notes) = (self.read_point(restore, job.stage).await?, Vec::new());
+        let (state, is_whole) = (self.control.current_state().await?, restore.paths.is_empty());
+        if !is_whole {
+            select(&mut point, &restore.paths, &*state, &self.stack)?;
+        } else if point.wanted.name != self.stack {
+            notes = copy::rename(&mut point, &self.stack).map_err(failed)?;
+        }
+        let nodes = match job.stage {
+            Stage::Preparing => placement::choose(&point, &*state, restore.node_is_off).map_err(failed)?,
+            _ => job.nodes.clone(),
+        };
+        placement::adapt(&mut point, &nodes, &*state);
+        if job.stage <= Stage::Fetching {
+            self.change_job(|job| (job.stage, job.nodes) = (Stage::Fetching, nodes.clone())).await?;
+            if is_whole {
+                notes.extend(self.create_externals(&point).await?.into_iter().chain(remarks(&point, &*state)));
+                self.restore_images(&point, &restore.target).await?;
+                self.check(point.request(&restore.point)).await?;
+            }
+            self.fetch(&point.parts, restore, &nodes).await?;
+            self.change_job(|job| (job.stage, job.notes) = (Stage::Replacing, notes.clone())).await?;
+        }
+        if job.stage <= Stage::Replacing {
+            self.replace(&point.parts, is_whole).await?;
+            self.change_job(|job| job.stage = Stage::Starting).await?;
+        }
+        if is_whole {
+            let again = |error| {
+                if is_temporary(&error) {
+                    error
+                } else {
+                    failed(format!("the data is restored, but the services are not: {error}; restore or apply again"))
+                }
+            };
+            self.start(&point, restore, job.stage > Stage::Fetching).await.map_err(again)?;
+        }
+        Ok(())
+    }
+
+    async fn read_point(&self, restore: &Restore, stage: Stage) -> Result<Point, StackError> {
+        loop {
+            let work = self.work()?;
+            match work.repositories().read(&work.access(&restore.target, REPOSITORY)?, &restore.point).await {
+                Err(error) if stage > Stage::Fetching => {
+                    tracing::warn!(stack = self.stack, error, "a restore waits for its target")
+                }
+                read => return Point::decode(&read.map_err(failed)?),
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// Those that exist belong to others too, and stay as they are. Returns notes.
+    async fn create_externals(&self, point: &Point) -> Result<Vec<String>, StackError> {
+        let (state, mut notes) = (self.control.current_state().await?, Vec::new());
+        for (name, spec) in &point.external_networks {
+            if state.networks().iter().all(|network| network.spec.annotations.name != *name) {
+                self.control.create_network(spec.clone()).await?;
+            }
+        }
+        let present = observe::files(&*state);
+        for (file, content) in point.wanted.files.iter().zip(&point.contents).filter(|(file, _)| !file.has_content) {
+            let (annotations, data) = (
+                Annotations { name: file.name.clone(), labels: content.labels.clone() },
+                content.data.0.clone().into(),
+            );
+            let templating = content.template_driver.clone().map(|name| Driver { name, ..Driver::default() });
+            match (present.iter().find(|one| one.kind == file.kind && one.annotations.name == file.name), file.kind) {
+                (Some(one), _) if one.has(content, &*state) => {}
+                (Some(_), kind) => notes.push(format!(
+                    "the external {} {} has another content than in the backup, and keeps it",
+                    kind.word(),
+                    file.name
+                )),
+                (None, FileKind::Secret) => {
+                    _ = self
+                        .control
+                        .create_secret(SecretSpec { annotations, data: SecretData(data), driver: None, templating })
+                        .await?
+                }
+                (None, FileKind::Config) => {
+                    _ = self.control.create_config(ConfigSpec { annotations, data, templating }).await?
+                }
+            }
+        }
+        Ok(notes)
+    }
+
+    async fn fetch(
+        &self,
+        parts: &[Part],
+        restore: &Restore,
+        nodes: &BTreeMap<String, String>,
+    ) -> Result<(), StackError> {
+        for part in parts {
+            let node = placement::node_of(part, nodes).ok_or_else(|| failed(format!("{} has no node", part.name)))?;
+            let origin =
+                Origin { volume: part.repository.clone(), target: restore.target.clone(), name: part.backup.clone() };
+            let (stack, name, folder, settings) =
+                (self.stack.clone(), part.record.clone(), part.folder.clone(), part.settings.clone());
+            self.work()?
+                .fetch_part(&PartRestore {
+                    stack,
+                    name,
+                    folder,
+                    origin,
+                    node,
+                    node_is_off: restore.node_is_off,
+                    settings,
+                })
+                .await?;
+        }
+        self.wait_for(|state| {
+            let (records, mut is_complete) = (state.volumes(), true);
+            for part in parts {
+                let Some((record, to)) = records
+                    .iter()
+                    .filter(|record| record.name() == part.record)
+                    .find_map(|record| Some((record, record.recovery.as_ref()?.to?)))
+                else {
+                    return Some(Err(failed(
+                        failure(&records, part).unwrap_or_else(|| format!("{} was removed", part.name)),
+                    )));
+                };
+                is_complete &= state.node(to).is_some_and(|node| {
+                    node.description
+                        .transfer(record.name(), record.epoch)
+                        .is_some_and(|report| report.stage == TransferStage::CaughtUp)
+                });
+            }
+            is_complete.then_some(Ok(()))
+        })
+        .await?
+    }
+
+    async fn replace(&self, parts: &[Part], is_whole: bool) -> Result<(), StackError> {
+        if is_whole {
+            self.remove_services().await?;
+        }
+        let names = Vec::from_iter(parts.iter().map(|part| part.record.clone()));
+        match self.work()?.replace_parts(&names).await {
+            // One has failed since it was fetched, so none is replaced.
+            Err(ControlError::FailedPrecondition(_)) => self.work()?.cancel_parts(&self.stack).await?,
+            begun => begun?,
+        }
+        let is_busy = |record: &Arc<ClusterVolume>| {
+            record.recovery.as_ref().is_some_and(|recovery| recovery.held_for.as_ref() == Some(&self.stack))
+        };
+        let records =
+            self.wait_for(|state| Some(state.volumes()).filter(|records| !records.iter().any(is_busy))).await?;
+        let failures = Vec::from_iter(parts.iter().filter_map(|part| failure(&records, part)));
+        if failures.is_empty() {
+            return Ok(());
+        }
+        let why = failures.join("; ");
+        if failures.len() < parts.len() {
+            let services = if is_whole { ", so the services stay stopped" } else { "" };
+            return Err(failed(format!("only some of the data was replaced{services}: restore again ({why})")));
+        }
+        let revisions = self.stacks()?.revisions(&self.stack).await?;
+        if is_whole && let Some(good) = revisions.iter().rfind(|one| !one.failed).or(revisions.last()) {
+            self.apply(Request { how: How { force: true, prune: Prune::Owned }, ..Request::of_rollback(good, good) })
+                .await?;
+        }
+        Err(failed(why))
+    }
+
+    /// Returns when their tasks have ended, except on lost nodes.
+    async fn remove_services(&self) -> Result<(), StackError> {
+        self.stacks()?.cancel(&self.stack).await?;
+        let is_own = |service: &Arc<Service>| is_of(&service.spec.annotations, &self.stack);
+        for service in self.control.current_state().await?.services().into_iter().filter(is_own) {
+            self.work()?;
+            match self.control.remove_service(&service.id.to_string()).await {
+                Ok(()) | Err(ControlError::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.wait_for(|state| {
+            let mut tasks = state
+                .services_being_removed()
+                .into_iter()
+                .filter(is_own)
+                .flat_map(|service| state.tasks_of(service.id));
+            let is_up = |node| state.node(node).is_some_and(|node| node.state == NodeState::Ready);
+            (!tasks.any(|task| !task.status.state.is_terminal() && task.node.is_some_and(is_up))).then_some(())
+        })
+        .await
+    }
+
+    /// A stack keeps the variables, rights and policy that it has now.
+    async fn start(&self, point: &Point, restore: &Restore, is_resumed: bool) -> Result<(), StackError> {
+        let adopt = |stored: Option<Stack>| {
+            let (mut stack, saved) = (stored.unwrap_or_else(|| Stack::new(&self.stack)), point.stack.clone());
+            if stack.variables.is_empty() && stack.rights.is_empty() {
+                (stack.variables, stack.rights) = (saved.variables, saved.rights);
+            }
+            if stack.protection.is_none() {
+                (stack.protection, stack.protection_in_file) = (saved.protection, saved.protection_in_file);
+                // This cluster may have another name for it.
+                stack
+                    .protection
+                    .iter_mut()
+                    .filter_map(|policy| policy.settings.get_mut(BACKUP_TARGET_LABEL))
+                    .for_each(|target| target.clone_from(&restore.target));
+            }
+            Ok(stack)
+        };
+        documents::change(&*self.control, (&self.stack, stack::NAME), adopt).await?;
+        self.update(|points| {
+            if points.history.target.is_empty() {
+                points.history.target.clone_from(&restore.target);
+            }
+        })
+        .await?;
+        // They may have been lost with the leader before.
+        if is_resumed {
+            self.restore_images(point, &restore.target).await?;
+        }
+        self.apply(point.request(&restore.point)).await?;
+        self.record_images(point).await
+    }
+
+    /// Makes sure that the cluster would accept the request. Returns it with the consent that it needs: the user has
+    /// agreed to replace the stack.
+    async fn check(&self, mut request: Request) -> Result<Request, StackError> {
+        request.last_revision = self.stacks()?.revisions(&self.stack).await?.last().map_or(0, |last| last.number);
+        let plan = self.stacks()?.apply_now(Request { dry_run: true, ..request.clone() }).await?;
+        request.accepted_losses = plan.plan.losses.iter().map(|loss| loss.name.clone()).collect();
+        let of_losses = crate::consent::missing(&plan.plan.losses, &Request::default());
+        refuse(plan.refusals.into_iter().filter(|refusal| !of_losses.contains(refusal))).map(|()| request)
+    }
+
+    /// Returns when its services are written.
+    async fn apply(&self, request: Request) -> Result<(), StackError> {
+        let ended = |state: &dyn ClusterState| {
+            Some(Apply::all(state, &self.stack)).filter(|all| !all.iter().any(Apply::is_open))
+        };
+        self.wait_for(ended).await?;
+        let answer = self.stacks()?.apply_now(self.check(request).await?).await?;
+        refuse(answer.refusals.into_iter())?;
+        let number = answer.accepted.and_then(|accepted| accepted.apply);
+        match self
+            .wait_for(ended)
+            .await?
+            .into_iter()
+            .find(|apply| Some(apply.number) == number && !apply.record.failures.is_empty())
+        {
+            Some(apply) => Err(failed(apply.record.failures.join("; "))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Leaves only the parts with these names.
+fn select(
+    point: &mut Point,
+    paths: &BTreeSet<String>,
+    state: &dyn ClusterState,
+    stack: &str,
+) -> Result<(), StackError> {
+    if point.wanted.name != stack {
+        return Err(failed("a copy of a stack has all its storage"));
+    }
+    if let Some(path) = paths.iter().find(|path| point.parts.iter().all(|part| part.name != **path)) {
+        let names = Vec::from_iter(point.parts.iter().map(|part| part.name.clone())).join(", ");
+        return Err(failed(format!(
+            "the backup has no storage {path}, but: {names}. For single files, restore with --as, and use `skep stack files get`"
+        )));
+    }
+    point.parts.retain(|part| paths.contains(&part.name));
+    let services = services(state, stack);
+    match point
+        .parts
+        .iter()
+        .find(|part| !services.is_empty() && !services.iter().any(|service| part.is_mounted_by(&service.spec)))
+    {
+        Some(part) => Err(failed(format!(
+            "no service mounts {} where it was then: restore the whole stack, or a copy with --as",
+            part.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// What the user has to do beside the restore.
+fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
+    let stack = &point.wanted.name;
+    let mut notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")));
+    if let (Some(url), None) = (&point.followed, state.document(&Follow::path(stack))) {
+        notes.push(format!(
+            "the stack followed a repository: `skep stack follow {stack} {}` continues that",
+            quote(url)
+        ));
+    }
+    notes
+}
+
+fn failure(records: &[Arc<ClusterVolume>], part: &Part) -> Option<String> {
+    let failure = records
+        .iter()
+        .filter(|record| record.name() == part.record)
+        .find_map(|record| record.recovery_failure.as_ref())?;
+    Some(format!("{}: {}", part.name, failure.reason))
+}
+
+fn refuse(refusals: impl Iterator<Item = Refusal>) -> Result<(), StackError> {
+    let messages = Vec::from_iter(refusals.map(|refusal| refusal.message));
+    if messages.is_empty() { Ok(()) } else { Err(failed(messages.join("; "))) }
+}

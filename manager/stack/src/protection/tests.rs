@@ -1,0 +1,73 @@
+use skep_backend::state::ClusterState;
+
+use super::copy;
+use super::point::{Part, Point};
+use crate::fake::Fake;
+
+const SHOP: &str = "
+services:
+  db: {image: 'db:1', volumes: ['rows:/pg', '/srv/media:/media', '/srv/other:/other', '/etc/ssl:/ssl:ro'], container_name: pg}
+  web:
+    image: web:1
+    ports: ['8080:80']
+    x-route: {host: shop.example.com, port: 80}
+    depends_on: [db]
+    configs: [conf]
+  mail: {image: 'mail:1', deploy: {mode: replicated-job, x-schedule: '@daily'}}
+volumes: {rows: {labels: {skep.backup: '@daily'}}}
+configs: {conf: {content: one}}
+";
+
+fn point(fake: &Fake) -> Point {
+    Point::decode(&Point::of(fake, "demo", |_| None).unwrap().encode()).unwrap()
+}
+
+fn policy(fake: &Fake) -> Option<(bool, u64)> {
+    fake.policy("demo").unwrap().map(|policy| (policy.is_on, policy.protection().interval.as_secs()))
+}
+
+#[test]
+fn a_point_has_the_content_of_the_version_that_ran() {
+    let mut fake = Fake::default();
+    fake.apply(SHOP);
+    fake.apply(&SHOP.replace("content: one", "content: two"));
+    let point = point(&fake);
+    assert_eq!((point.revision, &point.contents[0].data.0[..]), (2, &b"two"[..]));
+    assert_eq!(Vec::from_iter(point.wanted.references().map(|(_, name)| name)), ["demo_conf"]);
+    assert!(Point::decode(br#"{"format":2}"#).is_err_and(|error| error.to_string().contains("upgrade skep")));
+}
+
+#[test]
+fn a_copy_takes_no_route_port_schedule_or_storage_of_the_original() {
+    let mut fake = Fake::default();
+    fake.apply(SHOP);
+    let mut point = point(&fake);
+    point.parts = vec![Part { folder: Some("/srv/media".into()), ..Part::default() }];
+    assert_eq!(copy::rename(&mut point, "test").unwrap(), ["the copy has an empty volume in place of /srv/other"]);
+    let [db, web, mail] = ["test_db", "test_web", "test_mail"].map(|name| &point.wanted.services[name]);
+    let source = |target: &str| db.mounts().find(|mount| mount.target == target).unwrap().source.clone();
+    assert_eq!(["/pg", "/media", "/ssl"].map(source), ["test_rows", &point.parts[0].record, "/etc/ssl"]);
+    assert!(source("/other").starts_with("test_srv-other-"));
+    assert_eq!(mail.annotations.labels["skep.schedule.suspended"], "true");
+    assert!(web.annotations.labels["skep.depends-on"].starts_with("test_db"));
+    let all = serde_json::to_string(&point.wanted).unwrap();
+    for taken in
+        ["shop.example.com", "8080", "skep.backup", "skep.container-name", "demo_default", "demo_conf", r#""demo""#]
+    {
+        assert!(!all.contains(taken), "{taken} in {all}");
+    }
+}
+
+#[test]
+fn only_a_changed_key_in_the_file_changes_the_policy() {
+    let mut fake = Fake::default();
+    let mut apply = |key: &str| {
+        fake.apply(&format!("services: {{a: {{image: 'x:1'}}}}\n{key}"));
+        policy(&fake)
+    };
+    assert_eq!(apply("x-protect: {security_opt: [no-new-privileges]}"), None);
+    assert_eq!(apply("x-protect: true"), Some((true, 10)));
+    assert_eq!(apply("x-protect: {every: 3s}"), Some((true, 3)));
+    assert_eq!(apply(""), Some((true, 3)));
+    assert_eq!(apply("x-protect: false"), Some((false, 10)));
+}

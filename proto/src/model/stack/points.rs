@@ -1,0 +1,182 @@
+//! Recovery points: backups of a whole stack at one moment, and the leader's work on them.
+//!
+//! Each *part* is a backup in the repository of its volume or folder, and the images are one in [`IMAGES`]. The point
+//! itself, in [`REPOSITORY`], has the release and names the others. It is written last and removed first, so a point
+//! that is listed is whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::Labels;
+use crate::model::backup::BackupHistory;
+use crate::model::document::{Kind, Stored};
+use crate::model::repository::Backup;
+
+/// Below a target, for all stacks: one listing shows a new cluster what can be restored. No worker gets its key.
+pub const REPOSITORY: &str = "stacks";
+pub const IMAGES: &str = "images";
+/// The lineage of all parts, which no retention of a volume touches.
+pub const PART_LINEAGE: &str = "stack";
+/// The name of the document in the stack's namespace.
+pub const NAME: &str = "points";
+/// The name that a mounted file of a node has in its backup.
+pub const SINGLE_FILE: &str = "file";
+/// The label of a backup that has its [`Summary`].
+const SUMMARY: &str = "point";
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Points {
+    pub history: BackupHistory,
+    /// The lineages of the last point's volumes. When one of them ends, so does the stack's.
+    pub sources: BTreeSet<String>,
+    /// What remains to be removed of expired and failed points.
+    pub garbage: Vec<Garbage>,
+    /// The one in progress, or else the last one.
+    pub job: Option<Job>,
+    /// The one before it, for a client that still waits for that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Job>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Garbage {
+    pub target: String,
+    pub point: Option<String>,
+    /// As [`Summary::parts`].
+    pub parts: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    pub number: u64,
+    pub work: Work,
+    pub stage: Stage,
+    /// Of a restore: the id of the node for each part, by the name of its record.
+    pub nodes: BTreeMap<String, String>,
+    /// For display.
+    pub notes: Vec<String>,
+    pub error: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Work {
+    Backup { target: String, is_scheduled: bool },
+    Restore(Restore),
+    Remove { target: String, point: String },
+}
+
+/// A point of another stack makes this one a copy of it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Restore {
+    pub target: String,
+    /// The whole id.
+    pub point: String,
+    /// Only this storage, by its names in the file; empty for the whole stack with its release.
+    pub paths: BTreeSet<String>,
+    /// The operator has made sure that lost nodes with the stack's data do not run.
+    pub node_is_off: bool,
+}
+
+/// A new leader repeats the stage that a job is in.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    Preparing,
+    Saving,
+    /// Beside the running data. Up to here a job can be cancelled, and a failure changes nothing.
+    Fetching,
+    Replacing,
+    Starting,
+    /// What the job has begun on nodes is ended.
+    Ending,
+    Ended,
+}
+
+/// What a listing shows of a point, without reading it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Summary {
+    pub stack: String,
+    pub revision: u64,
+    /// Bytes of all parts, and those that they added to the target.
+    pub size: u64,
+    pub added: u64,
+    /// The ids of its backups, by repository.
+    pub parts: BTreeMap<String, String>,
+}
+
+/// What a node has found at a path that it has backed up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    Folder,
+    File,
+    /// Or a socket or a device. A restore leaves the path alone.
+    Nothing,
+}
+
+impl Stored for Points {
+    const KIND: Kind = Kind::Points;
+}
+
+impl Points {
+    pub fn path(stack: &str) -> String {
+        Kind::Points.path(stack, NAME)
+    }
+
+    pub fn running(&self) -> Option<&Job> {
+        self.job.as_ref().filter(|job| job.stage != Stage::Ended)
+    }
+
+    pub fn is_restoring(&self) -> bool {
+        self.running().is_some_and(|job| matches!(job.work, Work::Restore(_)))
+    }
+
+    pub fn begin(&mut self, work: Work) {
+        let number = self.job.as_ref().map_or(0, |last| last.number) + 1;
+        self.previous = self.job.replace(Job {
+            number,
+            work,
+            stage: Stage::Preparing,
+            nodes: BTreeMap::new(),
+            notes: Vec::new(),
+            error: None,
+        });
+    }
+}
+
+impl Summary {
+    /// `None` for a backup that is no point.
+    pub fn of(backup: &Backup) -> Option<Self> {
+        serde_json::from_str(backup.labels.get(SUMMARY)?).ok()
+    }
+
+    pub fn labels(&self) -> Labels {
+        [(SUMMARY.to_owned(), serde_json::to_string(self).expect("all its keys are text"))].into()
+    }
+}
+
+impl Found {
+    const LABEL: &str = "found";
+
+    /// By the labels of the backup.
+    pub fn of(labels: &Labels) -> Self {
+        [Self::File, Self::Nothing].into_iter().find(|one| one.labels() == *labels).unwrap_or(Self::Folder)
+    }
+
+    pub fn labels(self) -> Labels {
+        let word = match self {
+            Self::Folder => "folder",
+            Self::File => "file",
+            Self::Nothing => "nothing",
+        };
+        [(Self::LABEL.to_owned(), word.to_owned())].into()
+    }
+}
+
+/// The name of the record and the repository for a path of a node.
+pub fn folder_name(stack: &str, path: &str) -> String {
+    format!("{stack}_path.{}", super::storage::slug(path))
+}

@@ -1,0 +1,109 @@
+//! How a stack is protected. The cluster's default comes first, then the stack's policy, then the labels of a volume.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Stack, is_default};
+use crate::labels::{
+    BACKUP_KEEP_LABEL, BACKUP_LABEL, BACKUP_TARGET_LABEL, BACKUP_ZONE_LABEL, FAILOVER_LABEL, MAX_LOSS_LABEL,
+    MAX_PAUSE_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL,
+};
+use crate::model::document::{Kind, Stored, Unreadable};
+use crate::model::protection::{Protection, check};
+use crate::model::{Document, Labels};
+
+/// The name of the document with the cluster's default.
+pub const DEFAULT: &str = "default";
+
+/// The options of `x-protect` and of `skep stack protect`, each with the label of a volume that means the same.
+pub const OPTIONS: [(&str, &str); 9] = [
+    ("standbys", STANDBY_LABEL),
+    ("every", STANDBY_INTERVAL_LABEL),
+    ("failover", FAILOVER_LABEL),
+    ("max-loss", MAX_LOSS_LABEL),
+    ("max-pause", MAX_PAUSE_LABEL),
+    ("backup", BACKUP_LABEL),
+    ("timezone", BACKUP_ZONE_LABEL),
+    ("target", BACKUP_TARGET_LABEL),
+    ("keep", BACKUP_KEEP_LABEL),
+];
+const DEFAULTS: [(&str, &str); 5] = [
+    (STANDBY_LABEL, "1"),
+    (STANDBY_INTERVAL_LABEL, "10s"),
+    (FAILOVER_LABEL, "auto"),
+    (BACKUP_LABEL, "0 3 * * *"),
+    (BACKUP_KEEP_LABEL, "daily=7,weekly=4,monthly=6"),
+];
+/// Of all values and names. The stack's document must keep room for the record of its storage.
+const MAX_BYTES: usize = 32 << 10;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Policy {
+    /// Otherwise protection is declined, and nothing warns of data with one copy.
+    pub is_on: bool,
+    /// By the labels of [`OPTIONS`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: Labels,
+    /// Storage that is not copied at all, by its name in the file.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub exclude: BTreeSet<String>,
+    /// Storage that backups read while it changes, without a local copy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub live: BTreeSet<String>,
+}
+
+impl Stored for Policy {
+    const KIND: Kind = Kind::Policy;
+}
+
+impl Policy {
+    pub fn default_path() -> String {
+        Kind::Policy.path("", DEFAULT)
+    }
+
+    /// `None` if nobody has decided. The default applies only to stacks with a document, which `skep apply` writes.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    pub fn in_force(stack: Option<&Document>, default: Option<&Document>) -> Result<Option<Self>, Unreadable> {
+        let Some(stack) = stack else { return Ok(None) };
+        let default = default.map(Document::read::<Self>).transpose()?;
+        let Some(own) = stack.read::<Stack>()?.protection else { return Ok(default) };
+        let settings = default.into_iter().flat_map(|default| default.settings).chain(own.settings).collect();
+        Ok(Some(Self { settings, ..own }))
+    }
+
+    /// # Errors
+    /// The invalid option, and what it may be.
+    pub fn check(&self) -> Result<(), String> {
+        if let Some(key) = self.settings.keys().find(|key| OPTIONS.iter().all(|(_, label)| label != key)) {
+            return Err(format!("{key:?} is no setting of a stack's protection"));
+        }
+        if self.settings.values().chain(&self.exclude).chain(&self.live).map(String::len).sum::<usize>() > MAX_BYTES {
+            return Err(format!("the settings of a stack's protection may have {MAX_BYTES} bytes"));
+        }
+        let as_option = |text: String, (option, label): &(&str, &str)| {
+            text.replace(&format!("the label {label} of a volume"), &format!("the option {option}"))
+        };
+        check::read(&self.labels()).map(drop).map_err(|text| OPTIONS.iter().fold(text, as_option))
+    }
+
+    pub fn protection(&self) -> Protection {
+        Protection::of(&self.labels())
+    }
+
+    /// What the stack's volumes inherit. Their backups are parts of its recovery points, and have no schedule of their own.
+    pub fn for_volumes(&self) -> Labels {
+        self.labels().into_iter().filter(|(key, _)| !key.starts_with(BACKUP_LABEL)).collect()
+    }
+
+    fn labels(&self) -> Labels {
+        let mut labels = Labels::from(DEFAULTS.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        labels.extend(self.settings.clone());
+        if Protection::of(&labels).standbys == 0 {
+            labels.remove(FAILOVER_LABEL);
+        }
+        labels
+    }
+}
