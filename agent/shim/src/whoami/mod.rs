@@ -7,6 +7,7 @@
 //! | `/health` | `200` or `503`, according to the options or an earlier request |
 //! | `/health?status=N` | makes all later `/health` requests return N, 200 or 503 |
 //! | `/load?ms=N` | keeps one CPU busy for N milliseconds, at most a minute |
+//! | `/visits` | how often it was asked for, which the file of `--visits` keeps |
 //! | `/sleep?ms=N` | answers after N milliseconds, at most a minute |
 //!
 //! Each connection has a thread with a small stack. On SIGTERM, which has no default action for pid 1, the server
@@ -204,6 +205,11 @@ fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str
             }
         }
         "/json" => ("200 OK", "application/json", json(request, peer, &server.options)),
+        "/visits" => match server.options.visits.as_deref().map(count_visit) {
+            Some(Ok(number)) => ("200 OK", TEXT, format!("visit {number}\n")),
+            Some(Err(error)) => ("500 Internal Server Error", TEXT, format!("{error}\n")),
+            None => ("404 Not Found", TEXT, "it needs --visits\n".to_owned()),
+        },
         "/sleep" => {
             std::thread::sleep(Duration::from_millis(number("ms=").unwrap_or(0).min(60_000)));
             ("200 OK", TEXT, "awake\n".to_owned())
@@ -219,6 +225,13 @@ fn answer(request: &Request, peer: SocketAddr, server: &Server) -> (&'static str
         "/" => ("200 OK", TEXT, text(request, peer, &server.options)),
         _ => ("404 Not Found", TEXT, "not found\n".to_owned()),
     }
+}
+
+fn count_visit(path: &str) -> io::Result<u64> {
+    let mut file = std::fs::File::options().create(true).append(true).open(path)?;
+    file.write_all(b".")?;
+    file.sync_data()?;
+    Ok(file.metadata()?.len())
 }
 
 fn text(request: &Request, peer: SocketAddr, options: &Options) -> String {

@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 pub const USAGE: &str = "usage: whoami [--port N] [--name TEXT] [--sleep SECONDS] [--crash-after SECONDS] [--exit-code N] \
-                         [--healthy-after SECONDS] [--unhealthy-after SECONDS] [--fail-every N] \
+                         [--healthy-after SECONDS] [--unhealthy-after SECONDS] [--fail-every N] [--visits FILE] \
 [--tcp-echo PORT]... [--udp-echo PORT]...";
 
-const KNOWN: [&str; 10] = [
+const KNOWN: [&str; 11] = [
     "--port",
     "--name",
     "--sleep",
@@ -16,6 +16,7 @@ const KNOWN: [&str; 10] = [
     "--healthy-after",
     "--unhealthy-after",
     "--fail-every",
+    "--visits",
     "--tcp-echo",
     "--udp-echo",
 ];
@@ -38,6 +39,8 @@ pub struct Options {
     pub unhealthy_after: Option<Duration>,
     /// Of that many requests for `/`, the last gets the status 500; 0 for none.
     pub fail_every: usize,
+    /// Counts the requests for `/visits`, with a byte for each.
+    pub visits: Option<String>,
     /// Ports of TCP echo servers.
     pub tcp_echo: Vec<u16>,
     /// Ports of UDP echo servers.
@@ -55,6 +58,7 @@ impl Default for Options {
             healthy_after: Duration::ZERO,
             unhealthy_after: None,
             fail_every: 0,
+            visits: None,
             tcp_echo: Vec::new(),
             udp_echo: Vec::new(),
         }
@@ -87,6 +91,7 @@ impl Options {
                 "--healthy-after" => options.healthy_after = seconds(&value).ok_or_else(bad)?,
                 "--unhealthy-after" => options.unhealthy_after = Some(seconds(&value).ok_or_else(bad)?),
                 "--fail-every" => options.fail_every = value.parse().map_err(|_| bad())?,
+                "--visits" => options.visits = Some(value),
                 "--tcp-echo" => options.tcp_echo.push(value.parse().map_err(|_| bad())?),
                 "--udp-echo" => options.udp_echo.push(value.parse().map_err(|_| bad())?),
                 _ => options.name = value,
