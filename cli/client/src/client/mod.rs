@@ -5,11 +5,13 @@ pub mod credentials;
 mod endpoint;
 mod greeting;
 mod hijack;
+mod managers;
 pub mod output;
 pub mod ssh;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -26,6 +28,7 @@ pub use skep_proto::percent::encode;
 pub use answer::{for_each_line, parse};
 pub use endpoint::Endpoint;
 pub use hijack::Hijacked;
+use managers::Managers;
 
 pub const API_VERSION: &str = "v1.50";
 
@@ -54,7 +57,7 @@ pub fn is_forbidden(error: &anyhow::Error) -> bool {
 
 #[derive(Debug, Clone)]
 pub struct Client {
-    endpoint: Endpoint,
+    managers: Arc<Managers>,
     /// Version of the API in paths; `None` for the daemon's own.
     version: Option<String>,
     /// Marked as sensitive, and so not printed.
@@ -68,7 +71,13 @@ impl Client {
     }
 
     pub fn of(endpoint: Endpoint) -> Self {
-        Self { endpoint, version: Some(API_VERSION.to_owned()), authorization: None }
+        Self::of_any(endpoint, Vec::new())
+    }
+
+    /// A client of the first of these daemons that answers.
+    pub fn of_any(first: Endpoint, others: Vec<Endpoint>) -> Self {
+        let managers = Arc::new(Managers::new(first, others));
+        Self { managers, version: Some(API_VERSION.to_owned()), authorization: None }
     }
 
     /// # Errors
@@ -85,7 +94,13 @@ impl Client {
     }
 
     pub fn endpoint(&self) -> &Endpoint {
-        &self.endpoint
+        self.managers.current()
+    }
+
+    /// # Errors
+    /// When there are several, and none answers.
+    pub async fn choose_endpoint(&self) -> anyhow::Result<&Endpoint> {
+        self.managers.choose().await
     }
 
     /// Sends a request on a new connection, and returns the response once its headers have arrived, whatever its
@@ -98,7 +113,7 @@ impl Client {
         headers: &[(&str, &str)],
         body: Body,
     ) -> anyhow::Result<Response<Incoming>> {
-        let sender = self.endpoint.connect().await?;
+        let sender = self.choose_endpoint().await?.connect().await.inspect_err(|_| self.managers.note_failure())?;
         let version = self.version.iter().map(|version| format!("/{version}")).collect::<String>();
         let mut request = Request::builder()
             .method(method)
@@ -116,7 +131,7 @@ impl Client {
             request = request.header(*name, *value);
         }
         let request = request.body(body).context("building a request")?;
-        sender.send(request).await
+        sender.send(request).await.inspect_err(|_| self.managers.note_failure())
     }
 
     /// Sends a request, and returns a successful response with its body unread.

@@ -9,7 +9,7 @@ use skep_identity::files::{ClientFiles, client_config};
 
 use crate::client::{Client, Endpoint};
 
-mod context;
+pub(super) mod context;
 
 use context::DockerContext;
 
@@ -68,29 +68,30 @@ impl Connection {
         let is_client = host.is_none() && !Path::new(DEFAULT_SOCKET).exists() && !Path::new(DEFAULT_ROOT).exists();
         let context = context.or_else(|| is_client.then(|| context::current(&docker_directory())).flatten());
         // The docker CLI's name for the daemon without a context.
-        let (host, tls) = match context.filter(|name| name != "default") {
+        let (host, others, tls) = match context.filter(|name| name != "default") {
             Some(name) => {
-                let DockerContext { host, tls } = context::read(&docker_directory(), &name)?;
-                (Some(host), tls)
+                let DockerContext { host, others, tls } = context::read(&docker_directory(), &name)?;
+                (Some(host), others, tls)
             }
-            None => (host, self.tls()?),
+            None => (host, Vec::new(), self.tls()?),
         };
         let host = host.unwrap_or_default();
         if host.is_empty() {
             return Ok(Client::new(DEFAULT_SOCKET));
         }
-        match host.split_once("://") {
-            Some(("unix", path)) => Ok(Client::new(path)),
-            Some(("tcp", _)) => {
-                let token = variable("SKEP_TOKEN");
-                let verifies = tls.as_ref().is_some_and(|files| files.ca.is_some());
-                ensure!(verifies || token.is_none(), "SKEP_TOKEN is sent only with --tlsverify or DOCKER_TLS_VERIFY=1");
-                let tls = tls.map(|files| client_config(&files)).transpose()?.map(Arc::new);
-                token.iter().try_fold(Client::of(Endpoint::tcp(&host, tls)?), |client, token| client.with_token(token))
-            }
-            Some(("ssh", _)) => Ok(Client::of(Endpoint::ssh(&host, "skep")?)),
+        let uses_tcp = others.iter().chain([&host]).any(|host| host.starts_with("tcp://"));
+        let (token, tls) = if uses_tcp { (variable("SKEP_TOKEN"), tls) } else { (None, None) };
+        let verifies = tls.as_ref().is_some_and(|files| files.ca.is_some());
+        ensure!(verifies || token.is_none(), "SKEP_TOKEN is sent only with --tlsverify or DOCKER_TLS_VERIFY=1");
+        let tls = tls.map(|files| client_config(&files)).transpose()?.map(Arc::new);
+        let endpoint = |host: &String| match host.split_once("://") {
+            Some(("unix", path)) => Ok(Endpoint::Unix(path.into())),
+            Some(("tcp", _)) => Endpoint::tcp(host, tls.clone()),
+            Some(("ssh", _)) => Endpoint::ssh(host, "skep"),
             _ => bail!("{host} is not a daemon's address: write unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST"),
-        }
+        };
+        let client = Client::of_any(endpoint(&host)?, others.iter().map(endpoint).collect::<Result<_, _>>()?);
+        token.iter().try_fold(client, |client, token| client.with_token(token))
     }
 
     /// The files for TLS; `None` when it was not asked for.

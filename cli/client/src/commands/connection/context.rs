@@ -6,11 +6,17 @@ use anyhow::{Context as _, ensure};
 use ring::digest::{SHA256, digest};
 use serde_json::Value;
 use skep_identity::files::ClientFiles;
+use skep_proto::command_line::quote;
+
+/// In a context's description, the addresses of all managers follow this. The docker CLI can set no other free text.
+const MANAGERS: &str = "skep managers:";
 
 /// The endpoint that a context names.
 #[derive(Debug, PartialEq, Eq)]
 pub struct DockerContext {
     pub host: String,
+    /// Further managers, which share the certificates.
+    pub others: Vec<String>,
     /// `None` where the context has neither certificates nor the wish to skip their check.
     pub tls: Option<ClientFiles>,
 }
@@ -42,12 +48,30 @@ pub fn read(config: &Path, name: &str) -> anyhow::Result<DockerContext> {
         "context {name:?} has a certificate but no authority to verify the daemon: add ca=FILE to its --docker"
     );
     let tls = (ca.is_some() || skips).then_some(ClientFiles { ca, own });
-    Ok(DockerContext { host, tls })
+    let others = other_managers(content["Metadata"]["Description"].as_str().unwrap_or_default(), &host);
+    Ok(DockerContext { host, others, tls })
+}
+
+/// The command that makes a context of one or more managers.
+pub fn create_command(name: &str, hosts: &[String]) -> String {
+    let (first, all) = (format!("host={}", hosts[0]), format!("{MANAGERS} {}", hosts.join(" ")));
+    format!("docker context create {name} --docker {} --description {}", quote(&first), quote(&all))
+}
+
+fn other_managers(description: &str, host: &str) -> Vec<String> {
+    let listed = description.split_once(MANAGERS).map_or("", |(_, rest)| rest);
+    listed.split([' ', ',']).filter(|other| !other.is_empty() && *other != host).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_description_names_further_managers() {
+        assert_eq!(other_managers("Shop; skep managers: ssh://a ssh://b, ssh://c", "ssh://b"), ["ssh://a", "ssh://c"]);
+        assert!(other_managers("moved from ssh://a", "ssh://b").is_empty());
+    }
 
     #[test]
     fn a_context_has_a_host_and_certificates() {

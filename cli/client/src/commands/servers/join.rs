@@ -63,6 +63,12 @@ pub async fn create(CreateFlags { managers, join }: CreateFlags) -> anyhow::Resu
     ensure!((1..=count).contains(&managers), "--managers must be at least 1, and at most the number of servers");
     if join.run(None, managers).await? {
         println!("\nThe cluster is ready. To use it from here: export DOCKER_HOST=ssh://{}", join.servers[0]);
+        if managers > 1 {
+            let hosts = Vec::from_iter(join.servers[..managers].iter().map(|server| format!("ssh://{server}")));
+            println!("Or, so that skep tries the next manager when one does not answer:");
+            println!("  {}", crate::commands::connection::context::create_command("skep", &hosts));
+            println!("  unset DOCKER_HOST; export DOCKER_CONTEXT=skep");
+        }
     }
     Ok(())
 }

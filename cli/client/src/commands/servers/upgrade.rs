@@ -130,7 +130,7 @@ async fn healthy_nodes(manager: &Destination) -> anyhow::Result<Vec<Node>> {
 }
 
 async fn destinations(client: &Client) -> anyhow::Result<Vec<Destination>> {
-    let nodes = match client.endpoint() {
+    let nodes = match client.choose_endpoint().await? {
         Endpoint::Ssh(remote) => nodes(&remote.destination).await?,
         Endpoint::Unix(_) | Endpoint::Tcp { .. } => client.get("/nodes").await?,
     };
