@@ -10,6 +10,7 @@ pub mod dns;
 pub mod doctor;
 pub mod error;
 mod firewall;
+pub mod floating;
 mod kernel;
 mod keys;
 pub mod mac;

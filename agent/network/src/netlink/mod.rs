@@ -3,6 +3,7 @@
 //! The messages are encoded by `netlink-packet-route`. The lists are our own: one system call sends all requests for a
 //! sandbox, see the crate's README.
 
+mod floating;
 mod link;
 mod loopback;
 mod requests;

@@ -15,6 +15,7 @@ use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, Neig
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
+use super::floating::is_floating;
 use super::link::Link;
 use super::requests::{Neighbour, Requests};
 use super::routes::{ROUTE_PROTOCOL, Route, Via};
@@ -116,14 +117,25 @@ impl Rtnl {
         Ok(messages.iter().filter_map(|message| Link::parse(message)).collect())
     }
 
-    /// IPv4 and IPv6 addresses with the index of their link, without link-local addresses.
+    /// IPv4 and IPv6 addresses with the index of their link, without link-local and floating addresses.
     pub fn addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
+        self.addresses_where(|message| !is_floating(message))
+    }
+
+    pub fn floating_addresses(&mut self) -> io::Result<Vec<(u32, IpNet)>> {
+        self.addresses_where(is_floating)
+    }
+
+    fn addresses_where(&mut self, is_wanted: fn(&AddressMessage) -> bool) -> io::Result<Vec<(u32, IpNet)>> {
         let message = AddressMessage::default();
         let messages = self.dump(&RouteNetlinkMessage::GetAddress(message), libc::RTM_NEWADDR)?;
         Ok(messages
             .into_iter()
             .filter_map(|message| {
                 let RouteNetlinkMessage::NewAddress(message) = message else { return None };
+                if !is_wanted(&message) {
+                    return None;
+                }
                 // IPv6 addresses have the attribute `Local` only on point-to-point links.
                 let part = |wanted: fn(&AddressAttribute) -> Option<IpAddr>| message.attributes.iter().find_map(wanted);
                 let local = part(|a| if let AddressAttribute::Local(address) = a { Some(*address) } else { None });

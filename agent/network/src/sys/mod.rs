@@ -7,6 +7,7 @@
 pub mod changes;
 pub mod datagrams;
 pub mod detach;
+pub mod neighbours;
 pub mod netlink;
 pub mod netns;
 
