@@ -12,6 +12,7 @@ use crate::autoscale::Autoscaler;
 use crate::control::Control;
 use crate::dispatcher::Dispatcher;
 use crate::gateway::certificates::{self, Certificates};
+use crate::gateway::way_in::keeper::Keeper;
 use crate::raft::Raft;
 use crate::reconcile::{self, Clock, Planner};
 use crate::stacks::StackParts;
@@ -31,6 +32,7 @@ pub struct Leader {
     pub workers: Workers,
     pub dispatcher: Arc<Dispatcher>,
     pub authority: Arc<dyn Authority>,
+    pub way_in: Arc<dyn skep_backend::way_in::WayInClient>,
 }
 
 impl Leader {
@@ -73,6 +75,8 @@ impl Leader {
             Arc::clone(&self.clock),
             stop.clone(),
         )));
+        let (store, proposer, clock) = (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clock));
+        parts.spawn(erase(Keeper::new(store, proposer, Arc::clone(&self.way_in), clock).run(stop.clone())));
         self.run_planner(parts, reaper::Reaper::default(), stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));

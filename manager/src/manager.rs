@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ca::CaService;
 use crate::ca::store_adapter::{StoreCa, StoreRoles, refuse_removed};
-use crate::control::{AttachmentService, Control, ImageService, Parts, VolumeService};
+use crate::control::{AttachmentService, Control, FloatingService, ImageService, Parts, VolumeService};
 use crate::dispatcher::grpc::{RelayService, SessionService, StreamService};
 use crate::dispatcher::{self, Dispatcher, Leadership, Links, Relay, StoreAdapter, Streams};
 use crate::lock::Lock;
@@ -86,6 +86,7 @@ pub struct ManagerDeps {
     pub repositories: Arc<dyn Repositories>,
     /// Issues the certificates of routes.
     pub acme: Arc<dyn skep_backend::authority::Authority>,
+    pub way_in: Arc<dyn skep_backend::way_in::WayInClient>,
     /// The files of [`Config::dir`].
     pub disk: Arc<dyn Disk>,
     pub raft: RaftConfig,
@@ -186,8 +187,20 @@ impl Manager {
     }
 
     async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
-        let ManagerDeps { listener, connector, ways, clock, remote, stacks, repositories, acme, disk, raft, timing } =
-            deps;
+        let ManagerDeps {
+            listener,
+            connector,
+            ways,
+            clock,
+            remote,
+            stacks,
+            repositories,
+            acme,
+            way_in,
+            disk,
+            raft,
+            timing,
+        } = deps;
         let workers = raft.workers;
         let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
@@ -247,6 +260,7 @@ impl Manager {
             .with(StreamService(streams).into_server())
             .with(RelayService(Arc::clone(&dispatcher)).into_server())
             .with(AttachmentService::server(Arc::clone(&control)))
+            .with(FloatingService::server(Arc::clone(&control)))
             .with(VolumeService::server(Arc::clone(&control)))
             .with(ImageService::server(Arc::clone(&control), stacks.planners.clone()))
             .with(raft.service())
@@ -268,6 +282,7 @@ impl Manager {
             workers,
             dispatcher: Arc::clone(&dispatcher),
             authority: acme,
+            way_in,
         };
         parts.spawn(erase(leader.run(stop.clone())));
         let dispatching = (Arc::clone(&dispatcher), stop.clone());

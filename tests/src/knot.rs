@@ -37,10 +37,10 @@ impl Knot {
              database:\n  storage: {path}\n\
              log:\n  - target: stderr\n    any: info\n\
              key:\n  - id: acme\n    algorithm: hmac-sha256\n    secret: {secret}\n\
-             acl:\n  - id: txt\n    key: acme\n    action: update\n    update-type: TXT\n\
+             acl:\n  - id: txt\n    key: acme\n    action: update\n    update-type: [TXT, A, AAAA]\n\
              zone:\n  - domain: example.com\n    file: {path}/zone\n    acl: txt\n"
         );
-        let zone = format!("$TTL 60\n@ SOA ns admin 1 3600 600 86400 60\n@ NS ns\nns A {ip}\n");
+        let zone = format!("$TTL 60\n@ SOA ns admin 1 3600 600 86400 60\n@ NS ns\nns A {ip}\nold A 192.0.2.1\n");
         for (name, text) in [("knot.conf", config), ("zone", zone)] {
             std::fs::write(dir.path().join(name), text).expect("the directory is ours");
         }

@@ -14,6 +14,7 @@ mod sys;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod way_in;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

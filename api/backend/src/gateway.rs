@@ -20,6 +20,9 @@ pub trait Routes: Send + Sync {
     /// Ends the pause after a failed order of the host's certificate.
     async fn retry_certificate(&self, host: &str) -> Result<(), ControlError>;
 
+    /// Lets the leader replace the address records that the host has, and a limited token give it a route.
+    async fn adopt_host(&self, host: &str) -> Result<(), ControlError>;
+
     async fn set_gateway(&self, settings: GatewaySettings) -> Result<(), ControlError>;
 
     /// Ends a canary early: the update continues as usual.

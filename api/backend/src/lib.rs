@@ -22,6 +22,7 @@ pub mod stack_storage;
 pub mod stacks;
 pub mod state;
 pub mod usage;
+pub mod way_in;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 

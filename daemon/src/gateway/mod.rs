@@ -1,5 +1,6 @@
 //! The gateway on this machine: its process, and the daemon's end of it.
 
+pub(crate) mod floating;
 pub mod process;
 
 use std::fs::{self, File};

@@ -204,7 +204,13 @@ pub fn managers(remotes: &[String]) -> Result<Vec<SocketAddr>, ControlError> {
 /// The addresses of this network namespace, and the source address for other hosts.
 pub fn of_this_host() -> (Vec<Local>, Option<IpAddr>) {
     let towards = REMOTE.into_iter().find_map(source_towards);
-    (sys::addresses(), towards)
+    let mut locals = sys::addresses();
+    // A node that loses its address must not switch to the floating one.
+    match skep_network::floating::held() {
+        Ok(floating) => locals.retain(|(_, address)| !floating.contains(address)),
+        Err(error) => tracing::warn!(%error, "cannot read the floating address of this host"),
+    }
+    (locals, towards)
 }
 
 /// Whether this host has the address. Takes a few microseconds, while listing all addresses takes some 20 ms with a

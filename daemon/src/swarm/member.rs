@@ -36,6 +36,7 @@ use super::manager_role::ManagerRole;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
 use super::{LEAVE_TIMEOUT, READY_TIMEOUT};
+use crate::gateway::floating::Floating;
 
 /// For other nodes to start the tasks of one that shuts down, and for its connections to end.
 const HANDOVER_TIME: Duration = Duration::from_secs(4);
@@ -124,6 +125,8 @@ impl Member {
         let mut parts = JoinSet::new();
         parts.spawn(erase(mover.run(stop.clone())));
         parts.spawn(erase(protector.run(leases, stop.clone())));
+        let floating = Floating::new(connector.clone(), session.clone(), Arc::clone(agent.desired()));
+        parts.spawn(erase(floating.run(stop.clone())));
         parts.spawn(erase(announce_trust(connector.live().clone(), describe.clone(), stop.clone())));
         let (live, data_path) = (connector.live().clone(), saved.data_path);
         let inlet = role.inlet();

@@ -25,6 +25,7 @@ mod settings;
 mod split;
 mod standbys;
 mod volumes;
+pub mod way_in;
 
 pub(crate) use health::code_of_check;
 pub(crate) use nodes::no_leader;
@@ -54,6 +55,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(overview.services.iter().filter_map(|service| services::find(overview, service, outputs)));
     found.extend(routes::find(overview, &found));
     found.extend(gateway::find(overview));
+    found.extend(way_in::find(overview));
     found.extend(ports::find(overview));
     found.extend(documents::find(overview));
     found.extend(deletions::find(overview));

@@ -106,6 +106,8 @@ pub struct Overview {
     pub restored_at: Option<Timestamp>,
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
+    /// `None` unless the cluster keeps DNS records or a floating address.
+    pub way_in: Option<crate::findings::way_in::WayInOverview>,
     pub documents: DocumentChecks,
     /// The last release of each stack.
     pub releases: BTreeMap<String, (Meta, Release)>,
@@ -300,6 +302,7 @@ impl Overview {
             failed_restores: crate::findings::exposure::failed_restores(state),
             state_backups,
             failing_certificates,
+            way_in: crate::findings::way_in::stored(state),
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             ingress_routes: state.documents(&Kind::Routes.prefix()),

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use skep_backend::ControlError;
 use skep_backend::gateway::Routes;
+use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, canary};
@@ -33,6 +34,15 @@ impl Routes for Control {
         self.change_latest(|state| {
             let retried = gateway::renewal::retry(state, &host.to_ascii_lowercase());
             Ok(Some(Change::update(&retried.map_err(ControlError::FailedPrecondition)?)))
+        })
+        .await
+    }
+
+    async fn adopt_host(&self, host: &str) -> Result<(), ControlError> {
+        let host = host.to_ascii_lowercase();
+        self.change_latest(|state| {
+            let adopted = gateway::way_in::records::adopt(state, &host).map_err(ControlError::FailedPrecondition)?;
+            Ok(Some(gateway::way_in::put(state, Kind::HostRecords.path("", &host), &adopted)))
         })
         .await
     }

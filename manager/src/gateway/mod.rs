@@ -9,6 +9,7 @@ mod secrets;
 pub mod status;
 #[cfg(test)]
 mod tests;
+pub mod way_in;
 
 use std::sync::Arc;
 
@@ -60,6 +61,7 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), S
     } = settings;
     nodes.iter().try_for_each(|text| constraint::parse(text).map(drop)).map_err(|error| error.to_string())?;
     settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
+    way_in::check(settings, state)?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());
     Err(match () {
         () if *http_port == 0 || *https_port == 0 || http_port == https_port => {

@@ -32,6 +32,7 @@ pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
         proxy_protocol: all.proxy_protocol,
         access_log: all.access_log,
         is_drained: node.spec.availability == Availability::Drain,
+        floating: if node.supports(Feature::WayIn) { all.floating.clone() } else { None },
     })
 }
 

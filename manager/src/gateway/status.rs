@@ -32,6 +32,7 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
             certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
             problem: secrets.check_users(route).err().or_else(|| lacks_authenticator(state, route)).unwrap_or_default(),
             traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
+            way_in: super::way_in::describe(state, &route.host),
         });
     }
     let served = BTreeSet::from_iter(all.iter().map(|status| status.route.clone()));

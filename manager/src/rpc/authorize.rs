@@ -46,6 +46,7 @@ pub const RULES: &[(&str, Access)] = &[
     ("/skep.dispatch.Relay/Report", Access::Manager),
     ("/skep.dispatch.Relay/Traffic", Access::Manager),
     ("/skep.dispatch.Relay/Vitals", Access::Manager),
+    ("/skep.gateway.Floating/Lease", Access::Node),
     ("/skep.images.Images/Find", Access::Node),
     ("/skep.images.Images/Blob", Access::Node),
     ("/skep.images.Images/Needed", Access::Node),

@@ -299,6 +299,8 @@ impl<'a> Scope<'a> {
         };
         let is_node = host == "localhost" || self.state.nodes().iter().any(|node| is_named(node));
         unless(!is_node || host.is_empty(), || format!("the host {host}, which is a node"))?;
+        let unpublished = || format!("the new DNS name {host}, until an admin runs `skep route adopt {host}`");
+        unless(!self.hosts.would_publish(host, self.state), unpublished)?;
         unless(!host.is_empty() && !host.starts_with('*'), || "a route for several hosts".into())
     }
 

@@ -57,6 +57,8 @@ pub enum Feature {
     RouteFilters,
     /// A backup is read back before it counts, and nodes lock repositories.
     CheckedBackups,
+    /// The leader keeps [DNS records and a floating address](super::way_in).
+    WayIn,
     /// [Stacks](super::stack) and their releases are stored, and the leader gives the verdicts.
     Stacks,
     /// Nodes [restart containers in place](super::TaskSpec::restarts_in_place).
@@ -84,7 +86,7 @@ impl Feature {
             Self::Lineages | Self::LargeDocuments => 13,
             Self::ObjectLifeCycle => 14,
             Self::AppliedPods | Self::Repositories | Self::RouteFilters => 15,
-            Self::CheckedBackups | Self::Stacks | Self::RestartsInPlace | Self::StackProtection => 16,
+            Self::CheckedBackups | Self::Stacks | Self::RestartsInPlace | Self::StackProtection | Self::WayIn => 16,
         }
     }
 

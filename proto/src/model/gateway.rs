@@ -11,6 +11,7 @@ use super::repository::Confidential;
 use super::route::RouteAddress;
 use super::traffic::{RouteTraffic, RouteUsage};
 use super::view::EndpointView;
+use super::way_in::{FloatingAddress, RecordSettings};
 use super::{Labels, ServiceId, TaskId, Timestamp};
 
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -36,9 +37,14 @@ pub struct GatewaySettings {
     /// Earlier clients refuse a key that they do not know, so it is left out unless it is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsSettings>,
+    /// The leader keeps the address records of routes' hosts, through the provider of `dns`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub records: Option<RecordSettings>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub floating: Option<FloatingAddress>,
 }
 
-/// For certificates by DNS-01.
+/// For certificates by DNS-01, and for address records.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
 pub struct DnsSettings {
@@ -64,6 +70,8 @@ pub struct NodeGateway {
     pub access_log: bool,
     /// Load balancers should stop using the node.
     pub is_drained: bool,
+    /// The node asks the leader for its lease.
+    pub floating: Option<FloatingAddress>,
 }
 
 /// The routes of a service, or those of an Ingress, which then has the id of its document.
@@ -178,6 +186,9 @@ pub struct RouteStatus {
     /// `None` for plain HTTP.
     pub certificate: Option<CertificateStatus>,
     pub traffic: RouteTraffic,
+    /// Where clients are sent, for people. Empty unless the cluster keeps DNS records or a floating address.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub way_in: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -206,6 +217,8 @@ impl Default for GatewaySettings {
             acme_root: String::new(),
             acme_profile: String::new(),
             dns: None,
+            records: None,
+            floating: None,
         }
     }
 }
@@ -214,8 +227,19 @@ impl GatewaySettings {
     /// The settings and the zone for a host that is proved by DNS-01; `None` for any other.
     pub fn dns_for(&self, host: &str) -> Option<(&DnsSettings, &str)> {
         let dns = self.dns.as_ref().filter(|dns| dns.all_hosts || host.starts_with('*'))?;
+        Some((dns, dns.zone_of(host)?))
+    }
+
+    /// The zone of a host whose address records the leader keeps; `None` for any other.
+    pub fn records_zone(&self, host: &str) -> Option<&str> {
+        self.records.and(self.dns.as_ref())?.zone_of(host)
+    }
+}
+
+impl DnsSettings {
+    fn zone_of(&self, host: &str) -> Option<&str> {
         let has_it = |zone: &&String| host.strip_suffix(*zone).is_some_and(|own| own.is_empty() || own.ends_with('.'));
-        Some((dns, dns.zones.iter().filter(has_it).max_by_key(|zone| zone.len())?))
+        self.zones.iter().filter(has_it).max_by_key(|zone| zone.len()).map(String::as_str)
     }
 }
 

@@ -65,6 +65,7 @@ pub mod transfer;
 pub mod users;
 pub mod view;
 pub mod volume;
+pub mod way_in;
 
 pub use annotations::{Annotations, Labels, Meta, Version};
 pub use cluster::{Cluster, ClusterSpec};

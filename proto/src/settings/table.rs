@@ -232,6 +232,8 @@ table! {
         "A taint with its value; `kubectl taint` sets it";
     SSH_LABEL = "skep.ssh", [Node], Text("a destination of ssh"), "", Admin,
         "How `skep cluster` reaches the server";
+    PUBLIC_ADDRESS_LABEL = "skep.public-address", [Node], Text("addresses with commas, or none"), "", Admin,
+        "What the DNS records of routes have for the node";
 
     // What Kubernetes cannot express
     DEFAULTS_ANNOTATION = "skep.defaults", [Workload], Text("docker"), "", Admin,

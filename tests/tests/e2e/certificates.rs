@@ -110,9 +110,33 @@ fn a_wildcard_is_proved_by_a_signed_update_of_its_zone() {
         ensure!(knot.zone().contains("SOA") && !knot.zone().contains("_acme-challenge"), "{}", knot.zone());
         Ok(())
     });
+    keep_the_way_in(&lab, &knot);
     assert!(lab.docker("m1", "secret rm right").expect_err("it is in use").to_string().contains("DNS-01"));
     lab.skep("m1", &["gateway", "update", "--dns-provider", ""]).expect("it can be turned off");
     lab.docker("m1", "secret rm right").expect("it is no longer in use");
+}
+
+/// Address records and the floating address, in a cluster that has a DNS provider and routes.
+fn keep_the_way_in(lab: &Lab, knot: &Knot) {
+    let own = lab.address("m1");
+    let floating = format!("{}.250", own.rsplit_once('.').expect("it is of IPv4").0);
+    let update = format!("gateway update --dns-records --dns-private-addresses --floating-address {floating}");
+    lab.skep("m1", &update).expect("the settings are valid");
+    create(lab, "old", "--route http://old.example.com");
+    eventually("free names lead to the node, and a foreign one stays", || {
+        let (routes, zone) = (lab.skep("m1", "route ls")?, knot.zone());
+        ensure!(routes.contains("foreign records"), "{routes}");
+        ensure!(zone.matches(&own).count() == 2 && zone.contains("192.0.2.1"), "{zone}");
+        Ok(())
+    });
+    lab.skep("m1", "route adopt old.example.com").expect("it is in the zone");
+    eventually("the adopted name leads to the node, which has the floating address", || {
+        let (routes, zone) = (lab.skep("m1", "route ls")?, knot.zone());
+        ensure!(zone.matches("skep-cluster=").count() == 3 && !zone.contains("192.0.2.1"), "{zone}");
+        ensure!(routes.contains(&format!("{floating} on m1")), "{routes}");
+        TcpStream::connect((floating.as_str(), 80))?;
+        Ok(())
+    });
 }
 
 #[test]

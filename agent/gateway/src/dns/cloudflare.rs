@@ -1,4 +1,4 @@
-//! Cloudflare's API, version 4: "List Zones", and "List", "Create" and "Delete DNS Record".
+//! Cloudflare's API, version 4: "List Zones", and "List", "Create", "Update" and "Delete DNS Record".
 
 use std::time::Duration;
 
@@ -6,7 +6,9 @@ use http_body_util::{BodyExt, Limited};
 use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 use serde_json::{Value, json};
+use skep_backend::way_in::{Update, Zone};
 
+use super::addresses::{Entry, steps};
 use super::{Change, Record, TTL};
 
 #[cfg(test)]
@@ -16,6 +18,7 @@ pub const API: &str = "https://api.cloudflare.com/client/v4";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of an answer.
 const MAX_ANSWER: usize = 1 << 20;
+const AUTOMATIC_TTL: u32 = 1;
 
 struct Api<'a> {
     client: reqwest::Client,
@@ -24,11 +27,7 @@ struct Api<'a> {
 }
 
 pub async fn change(base: &str, record: &Record<'_>, change: Change) -> Result<(), String> {
-    let client = crate::acme::http_client().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
-    let api = Api { client: client.map_err(|error| skep_proto::chain(&error))?, base, token: record.secret.trim() };
-    let zones = api.call(Method::GET, &format!("/zones?name={}", record.zone), None).await?;
-    let unknown = || format!("Cloudflare has no zone {} that the token may read", record.zone);
-    let records = format!("/zones/{}/dns_records", id(&zones[0]).ok_or_else(unknown)?);
+    let (api, records) = Api::open(base, record.zone, record.secret).await?;
     let named = api.call(Method::GET, &format!("{records}?type=TXT&name={}&per_page=1000", record.name), None).await?;
     let is_own = |one: &&Value| one["content"].as_str().is_some_and(|text| text.trim_matches('"') == record.value);
     match (change, named.as_array().into_iter().flatten().filter(is_own).find_map(id)) {
@@ -42,12 +41,65 @@ pub async fn change(base: &str, record: &Record<'_>, change: Change) -> Result<(
     }
 }
 
+pub async fn list(base: &str, zone: &Zone<'_>, name: &str) -> Result<Vec<Entry>, String> {
+    let (api, records) = Api::open(base, zone.name, zone.secret).await?;
+    Ok(api.entries(&records, name).await?.into_iter().map(|(entry, _)| entry).collect())
+}
+
+/// A name behind Cloudflare's proxy stays there. Its records have no TTL of their own.
+pub async fn write(base: &str, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
+    let (api, records) = Api::open(base, zone.name, zone.secret).await?;
+    let found = api.entries(&records, name).await?;
+    let (ttl, is_proxied) = (update.ttl_seconds.max(TTL), found.iter().any(|(_, one)| one["proxied"] == true));
+    let path = |one: &Value| id(one).map(|id| format!("{records}/{id}")).ok_or("Cloudflare lists a record without id");
+    let entries = Vec::from_iter(found.iter().map(|(entry, _)| entry.clone()));
+    for (change, entry) in steps(&entries, update) {
+        if change == Change::Add {
+            let (kind, value) = entry.kind_and_value();
+            let (content, proxied) = if kind == "TXT" { (format!("\"{value}\""), false) } else { (value, is_proxied) };
+            let ttl = if proxied { AUTOMATIC_TTL } else { ttl };
+            let new = json!({"type": kind, "name": name, "content": content, "ttl": ttl, "proxied": proxied});
+            api.call(Method::POST, &records, Some(new)).await?;
+        } else if let Some((_, one)) = found.iter().find(|(known, _)| *known == entry) {
+            api.call(Method::DELETE, &path(one)?, None).await?;
+        }
+    }
+    for (entry, one) in &found {
+        if matches!(entry, Entry::Address(kept) if update.addresses.contains(kept)) && !is_proxied && one["ttl"] != ttl
+        {
+            api.call(Method::PATCH, &path(one)?, Some(json!({"ttl": ttl}))).await?;
+        }
+    }
+    Ok(())
+}
+
 /// It becomes a part of a path.
 fn id(object: &Value) -> Option<&str> {
     object["id"].as_str().filter(|id| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
 }
 
-impl Api<'_> {
+impl<'a> Api<'a> {
+    /// Also returns the path of the zone's records.
+    async fn open(base: &'a str, zone: &str, secret: &'a str) -> Result<(Self, String), String> {
+        let client = crate::acme::http_client().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
+        let api = Api { client: client.map_err(|error| skep_proto::chain(&error))?, base, token: secret.trim() };
+        let zones = api.call(Method::GET, &format!("/zones?name={zone}"), None).await?;
+        let unknown = || format!("Cloudflare has no zone {zone} that the token may read");
+        let records = format!("/zones/{}/dns_records", id(&zones[0]).ok_or_else(unknown)?);
+        Ok((api, records))
+    }
+
+    /// Each with its object.
+    async fn entries(&self, records: &str, name: &str) -> Result<Vec<(Entry, Value)>, String> {
+        let named = self.call(Method::GET, &format!("{records}?name={name}&per_page=1000"), None).await?;
+        let mut found = Vec::new();
+        for one in named.as_array().ok_or("Cloudflare's answer is no list of records")? {
+            let text = |key: &str| one[key].as_str().unwrap_or_default();
+            found.extend(Entry::parse(text("type"), text("content"))?.map(|entry| (entry, one.clone())));
+        }
+        Ok(found)
+    }
+
     /// Returns the `result` of the answer.
     async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, String> {
         let mut request = self.client.request(method, format!("{}{path}", self.base)).bearer_auth(self.token);

@@ -1,49 +1,96 @@
 //! A program of the admin's that changes the record. Its arguments are those of lego's provider `exec`, so scripts that
-//! were written for Traefik fit.
+//! were written for Traefik fit. Address records use further actions, which `docs/way-in.md` lists.
 
 use std::process::Stdio;
 
+use skep_backend::way_in::Update;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
+use super::addresses::{Entry, steps};
 use super::{Change, Record};
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Bytes of its standard error that are kept.
 const MAX_OUTPUT: u64 = 4096;
+/// Bytes of a list of records.
+const MAX_LIST: u64 = 1 << 20;
 
-/// What it prints goes only to the daemon's log: the reason of a failure is shown to viewers.
 pub async fn change(program: &str, record: &Record<'_>, change: Change) -> Result<(), String> {
     let action = if change == Change::Add { "present" } else { "cleanup" };
+    run(program, action, &[&format!("{}.", record.name), record.value], record.secret, Stdio::null()).await.map(drop)
+}
+
+pub async fn list(program: &str, secret: &str, name: &str) -> Result<Vec<Entry>, String> {
+    parse_list(&run(program, "list", &[&format!("{name}.")], secret, Stdio::piped()).await?)
+}
+
+pub async fn write(program: &str, secret: &str, name: &str, update: &Update) -> Result<(), String> {
+    for (change, entry) in steps(&list(program, secret, name).await?, update) {
+        let action = if change == Change::Add { "add" } else { "remove" };
+        let ((kind, value), ttl) = (entry.kind_and_value(), update.ttl_seconds.to_string());
+        run(program, action, &[&format!("{name}."), kind, &value, &ttl], secret, Stdio::null()).await?;
+    }
+    Ok(())
+}
+
+/// A script that knows only DNS-01 may succeed without output. That must not count as a name without records.
+fn parse_list(text: &str) -> Result<Vec<Entry>, String> {
+    let mut lines = text.trim().lines();
+    if lines.next_back() != Some("end") {
+        return Err("the DNS provider's command lacks the action `list`, whose last line is `end`".into());
+    }
+    let records = lines.filter_map(|line| line.trim().split_once(char::is_whitespace));
+    records.filter_map(|(kind, value)| Entry::parse(kind, value.trim()).transpose()).collect()
+}
+
+/// Returns its standard output if `out` is a pipe. Its standard error goes only to the daemon's log: the reason of a
+/// failure is shown to viewers.
+async fn run(program: &str, action: &str, arguments: &[&str], secret: &str, out: Stdio) -> Result<String, String> {
     let mut command = Command::new(program);
-    command.args([action, &format!("{}.", record.name), record.value]).env_clear().env("PATH", PATH).current_dir("/");
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    command.arg(action).args(arguments).env_clear().env("PATH", PATH).current_dir("/");
+    command.stdin(Stdio::piped()).stdout(out).stderr(Stdio::piped()).kill_on_drop(true);
     let mut child = command.spawn().map_err(|error| format!("the leader cannot run {program}: {error}"))?;
     let (mut input, mut errors) = child.stdin.take().zip(child.stderr.take()).expect("both are pipes");
     let mut output = Vec::new();
     let write = async move {
         // It need not read the secret.
-        _ = input.write_all(record.secret.as_bytes()).await;
+        _ = input.write_all(secret.as_bytes()).await;
     };
     let read = async {
         _ = (&mut errors).take(MAX_OUTPUT).read_to_end(&mut output).await;
         _ = tokio::io::copy(&mut errors, &mut tokio::io::sink()).await;
     };
-    let (status, (), ()) = tokio::join!(child.wait(), write, read);
+    let pipe = child.stdout.take();
+    let printed = async move {
+        let mut text = String::new();
+        let Some(pipe) = pipe else { return Ok(text) };
+        pipe.take(MAX_LIST).read_to_string(&mut text).await.map(|_| text)
+    };
+    let (status, (), (), printed) = tokio::join!(child.wait(), write, read, printed);
     let status = status.map_err(|error| format!("the leader cannot wait for {program}: {error}"))?;
     if status.success() {
-        return Ok(());
+        return printed.map_err(|error| format!("the leader cannot read the output of {program}: {error}"));
     }
     let output = String::from_utf8_lossy(&output);
-    let output =
-        if record.secret.trim().is_empty() { output } else { output.replace(record.secret.trim(), "…").into() };
-    tracing::warn!(program, ?output, "the command for DNS-01 has failed");
+    let output = if secret.trim().is_empty() { output } else { output.replace(secret.trim(), "…").into() };
+    tracing::warn!(program, ?output, "the DNS provider's command has failed");
     Err(format!("{program} {action} has failed ({status}); the leader's log has its output"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_complete_list_counts() {
+        let entries = vec![Entry::Address([192, 0, 2, 1].into()), Entry::Owner("a".into())];
+        assert_eq!(parse_list("A 192.0.2.1\nTXT v=spf1 -all\nTXT \"skep-cluster=a\"\nend\n"), Ok(entries));
+        assert_eq!(parse_list("end\n"), Ok(Vec::new()));
+        for wrong in ["", "A 192.0.2.1\n", "A what\nend\n"] {
+            assert!(parse_list(wrong).is_err(), "{wrong}");
+        }
+    }
 
     #[tokio::test]
     async fn the_program_gets_the_record_as_arguments_and_the_secret_as_input() {

@@ -1,5 +1,7 @@
-//! Writes and removes the TXT records of DNS-01. Like [`crate::acme`], it runs in the leader's daemon.
+//! Writes and removes the TXT records of DNS-01, and the [`addresses`] of hosts. Like [`crate::acme`], it runs in the
+//! leader's daemon.
 
+pub mod addresses;
 mod cloudflare;
 mod command;
 mod rfc2136;
@@ -31,7 +33,7 @@ pub struct Challenge<'a> {
 }
 
 /// Both may be repeated.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     Add,
     Remove,

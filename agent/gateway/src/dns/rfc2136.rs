@@ -3,45 +3,107 @@
 use std::time::{Duration, SystemTime};
 
 use hickory_proto::ProtoError;
-use hickory_proto::op::{Message, ResponseCode, update_message};
+use hickory_proto::op::{Message, OpCode, Query, ResponseCode, UpdateMessage, update_message};
 use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::{self, TSIG};
-use hickory_proto::rr::{Name, RData, RecordSet};
+use hickory_proto::rr::{DNSClass, Name, RData, Record as WireRecord, RecordSet, RecordType};
 use ring::hmac;
+use skep_backend::way_in::{Update, Zone};
 use skep_proto::model::dns_provider::{TsigAlgorithm, TsigKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::addresses::{Entry, mark};
 use super::{Change, Record, TTL};
 
 /// Seconds by which the clocks may differ (RFC 8945 section 10).
 const FUDGE: u16 = 300;
 const TIMEOUT: Duration = Duration::from_secs(20);
+const CHECK_KEY: &str = "check the key, the clocks, and that it is the zone's primary server";
 
-/// The signature of the answer is not checked: a forged success only makes the authority's validation fail.
 pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result<(), String> {
-    let update = update(record, change, &TsigKey::parse(record.secret)?);
-    let update = update.map_err(|error| format!("{} cannot be a record: {error}", record.name))?;
-    let answer = tokio::time::timeout(TIMEOUT, exchange(server, &update)).await.unwrap_or_else(|late| Err(late.into()));
-    let answer = answer.map_err(|error| format!("the name server {server} does not answer: {error}"))?;
-    let answer = Message::from_vec(&answer).map_err(|error| format!("{server} is no name server: {error}"))?;
-    let advice = match answer.metadata.response_code {
-        ResponseCode::NoError => return Ok(()),
-        ResponseCode::NotAuth => "check the key, the clocks, and that it is the zone's primary server",
-        _ => "check that the key may update TXT records there",
-    };
-    let code = answer.metadata.response_code;
-    Err(format!("the name server {server} refuses to update the zone {} ({code}): {advice}", record.zone))
-}
-
-fn update(record: &Record<'_>, change: Change, key: &TsigKey) -> Result<Vec<u8>, ProtoError> {
-    let name = |text: &str| Name::from_ascii(format!("{text}."));
-    let text = RData::TXT(TXT::new(vec![record.value.to_owned()]));
-    let records = RecordSet::from(hickory_proto::rr::Record::from_rdata(name(&record.name)?, TTL, text));
-    let mut message = match change {
+    let records = RecordSet::from(WireRecord::from_rdata(name(&record.name)?, TTL, text(record.value.to_owned())));
+    let message = match change {
         Change::Add => update_message::append(records, name(record.zone)?, false, false),
         Change::Remove => update_message::delete_by_rdata(records, name(record.zone)?, false),
     };
+    check_update(&send(server, message, record.secret).await?, server, record.zone, "TXT")
+}
+
+/// The queries are signed too, since the key may select the server's view.
+pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry>, String> {
+    let (own, mut found) = (name(host)?, Vec::new());
+    for kind in [RecordType::A, RecordType::AAAA, RecordType::TXT] {
+        let mut query = Message::query();
+        query.add_query(Query::query(own.clone(), kind));
+        let answer = send(server, query, zone.secret).await?;
+        let code = answer.metadata.response_code;
+        if !(answer.metadata.authoritative && matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)) {
+            return Err(format!("the name server {server} does not answer for {host} ({code}): {CHECK_KEY}"));
+        }
+        for record in answer.answers.iter().filter(|record| record.name == own) {
+            found.extend(Entry::parse(&record.record_type().to_string(), &record.data.to_string())?);
+        }
+    }
+    Ok(found)
+}
+
+/// One message, which the server applies as a whole (RFC 2136 section 3.7).
+pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -> Result<(), String> {
+    let (own, mut message) = (name(host)?, Message::query());
+    message.metadata.op_code = OpCode::Update;
+    message.add_zone(Query::query(name(zone.name)?, RecordType::SOA));
+    // The class says what to do (section 2.5): ANY removes all of a type, NONE removes one record, IN adds one.
+    let mut push = |class, ttl, data| {
+        let mut record = WireRecord::from_rdata(own.clone(), ttl, data);
+        record.dns_class = class;
+        message.add_update(record);
+    };
+    for kind in [RecordType::A, RecordType::AAAA] {
+        push(DNSClass::ANY, 0, RData::Update0(kind));
+    }
+    for cluster in &update.former_owners {
+        push(DNSClass::NONE, 0, text(mark(cluster)));
+    }
+    for address in &update.addresses {
+        push(DNSClass::IN, update.ttl_seconds, RData::from(*address));
+    }
+    if let Some(cluster) = &update.owner {
+        push(DNSClass::IN, update.ttl_seconds, text(mark(cluster)));
+    }
+    check_update(&send(server, message, zone.secret).await?, server, zone.name, "A, AAAA and TXT")
+}
+
+fn check_update(answer: &Message, server: &str, zone: &str, kinds: &str) -> Result<(), String> {
+    let code = answer.metadata.response_code;
+    let advice = match code {
+        ResponseCode::NoError => return Ok(()),
+        ResponseCode::NotAuth => CHECK_KEY.to_owned(),
+        _ => format!("check that the key may update {kinds} records there"),
+    };
+    Err(format!("the name server {server} refuses to update the zone {zone} ({code}): {advice}"))
+}
+
+fn name(text: &str) -> Result<Name, String> {
+    Name::from_ascii(format!("{text}.")).map_err(|error| format!("{text} cannot be a name in DNS: {error}"))
+}
+
+fn text(value: String) -> RData {
+    RData::TXT(TXT::new(vec![value]))
+}
+
+/// The signature of the answer is not checked. A forged one can hide a failure, or make a route's host seem free, but
+/// cannot choose what is written.
+async fn send(server: &str, message: Message, secret: &str) -> Result<Message, String> {
+    let key = TsigKey::parse(secret)?;
+    let signed =
+        sign(message, &key, name(&key.name)?).map_err(|error| format!("no DNS message can be made: {error}"))?;
+    let answer = tokio::time::timeout(TIMEOUT, exchange(server, &signed)).await.unwrap_or_else(|late| Err(late.into()));
+    let answer = answer.map_err(|error| format!("the name server {server} does not answer: {error}"))?;
+    Message::from_vec(&answer).map_err(|error| format!("{server} is no name server: {error}"))
+}
+
+fn sign(mut message: Message, key: &TsigKey, signer: Name) -> Result<Vec<u8>, ProtoError> {
     let (algorithm, mac) = match key.algorithm {
         TsigAlgorithm::Sha256 => (tsig::TsigAlgorithm::HmacSha256, hmac::HMAC_SHA256),
         TsigAlgorithm::Sha384 => (tsig::TsigAlgorithm::HmacSha384, hmac::HMAC_SHA384),
@@ -50,7 +112,6 @@ fn update(record: &Record<'_>, change: Change, key: &TsigKey) -> Result<Vec<u8>,
     // hickory's own signer would bring all of DNSSEC into the program.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let unsigned = TSIG::new(algorithm, now, FUDGE, Vec::new(), message.metadata.id, None, Vec::new());
-    let signer = name(&key.name)?;
     let tag = hmac::sign(&hmac::Key::new(mac, &key.secret), &tsig::message_tbs(&message, &unsigned, &signer)?);
     message.signature = Some(Box::new(tsig::make_tsig_record(signer, unsigned.set_mac(tag.as_ref().to_vec()))));
     message.to_vec()

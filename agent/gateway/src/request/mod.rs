@@ -35,6 +35,8 @@ use crate::table::Table;
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
 /// For load balancers, under every host.
 const READY_PATH: &str = "/.well-known/skep/ready";
+/// The leader asks for this each second, so it is not logged.
+pub(crate) const PROBE_TARGET: &str = "/.well-known/skep/ready?probe";
 
 /// Who has sent a request, as far as trusted proxies say.
 pub struct Origin {
@@ -157,7 +159,7 @@ fn select(
 ) -> Result<Selection, LocalResponse> {
     let origin = headers::origin(client, &table.settings, &head.headers);
     let host = headers::take_host(head);
-    if table.settings.access_log {
+    if table.settings.access_log && head.uri != PROBE_TARGET {
         exchange.log(head, origin.address, host.as_deref().unwrap_or_default());
     }
     if head.uri.path() == READY_PATH {

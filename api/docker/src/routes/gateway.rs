@@ -15,6 +15,7 @@ pub(crate) fn routes() -> Router<App> {
     Router::new()
         .route("/skep/gateway", get(settings).post(set))
         .route("/skep/routes", get(list).delete(remove))
+        .route("/skep/routes/{host}/adopt", post(adopt))
         .route("/skep/routes/{host}/retry", post(retry))
         .route("/skep/services/{id}/promote", post(promote))
 }
@@ -43,6 +44,12 @@ struct RemoveQuery {
 /// `DELETE /skep/routes`: opens a path that the guarded route of a removed service keeps closed (`skep route rm`).
 async fn remove(app: App, Query(query): Query<RemoveQuery>) -> Result<StatusCode, ApiError> {
     app.control()?.gateway()?.remove_route(&query.route).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/routes/{host}/adopt`: lets the cluster replace a host's address records in DNS (`skep route adopt`).
+async fn adopt(app: App, Path(host): Path<String>) -> Result<StatusCode, ApiError> {
+    app.control()?.gateway()?.adopt_host(&host).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use http::Method;
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings, RouteStatus};
 use skep_proto::model::route::parse_network;
+use skep_proto::model::way_in::{FloatingAddress, RecordSettings};
 use skep_proto::text::printable;
 use skep_proto::units::parse_typed_duration;
 
@@ -36,6 +37,12 @@ enum RouteAction {
         /// As `skep route ls` shows it, like shop.example.com/admin
         #[arg(required = true)]
         routes: Vec<String>,
+    },
+    /// Let the cluster replace the addresses that a host has in DNS, and keep them from then on
+    Adopt {
+        /// Like shop.example.com; one without a route is adopted when it gets one, also from a stack's token
+        #[arg(required = true)]
+        hosts: Vec<String>,
     },
     /// Order a host's certificate now, after an order has failed
     Retry {
@@ -93,11 +100,32 @@ struct UpdateFlags {
     acme_profile: Option<String>,
     #[command(flatten)]
     dns: DnsFlags,
+    #[command(flatten)]
+    way_in: WayInFlags,
+}
+
+#[derive(Debug, Args)]
+struct WayInFlags {
+    /// Keep the A and AAAA records of routes in the zones pointed at the nodes whose gateway answers
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    dns_records: Option<bool>,
+    /// Time for which resolvers may remember these records [at first: 15s]
+    #[arg(long)]
+    dns_ttl: Option<String>,
+    /// Put nodes without a public address into these records with their private one
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    dns_private_addresses: Option<bool>,
+    /// Free address of the nodes' network, which one node with a gateway has at a time
+    #[arg(long)]
+    floating_address: Option<String>,
+    /// Program that a node runs as `PATH take ADDRESS` when it gets that address, to move a provider's floating IP
+    #[arg(long)]
+    floating_command: Option<String>,
 }
 
 #[derive(Debug, Args)]
 struct DnsFlags {
-    /// Who sets the records for wildcard certificates: rfc2136:SERVER[:PORT], cloudflare or command:/PATH
+    /// Who sets records, for wildcards and --dns-records: rfc2136:SERVER[:PORT], cloudflare or command:/PATH
     #[arg(long)]
     dns_provider: Option<String>,
     /// Secret with the provider's key or token
@@ -124,22 +152,32 @@ pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result
             }
             Ok(())
         }
-        RouteAction::Retry { host } => {
-            let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.*".contains(c));
-            anyhow::ensure!(is_host, "give a host without a path, like shop.example.com, not {host:?}");
-            client.post(&format!("/skep/routes/{host}/retry"), &()).await?;
-            println!("{host}");
+        RouteAction::Adopt { hosts } => {
+            for host in hosts {
+                post_for_host(&host, "adopt", client).await?;
+            }
             Ok(())
         }
+        RouteAction::Retry { host } => post_for_host(&host, "retry", client).await,
     }
 }
 
+async fn post_for_host(host: &str, action: &str, client: &Client) -> anyhow::Result<()> {
+    let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-.*".contains(c));
+    anyhow::ensure!(is_host, "give a host without a path, like shop.example.com, not {host:?}");
+    client.post(&format!("/skep/routes/{host}/{action}"), &()).await?;
+    println!("{host}");
+    Ok(())
+}
+
 async fn list(format: Option<String>, client: &Client) -> anyhow::Result<()> {
-    let mut table =
-        Table::new(&["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE", "GUARDS"]);
     let all: Vec<RouteStatus> = client.get("/skep/routes").await?;
+    const COLUMNS: &[&str] =
+        &["ROUTE", "SERVICE", "PORT", "TASKS", "REQUESTS", "FAILED", "LATENCY", "CERTIFICATE", "GUARDS", "ADDRESSES"];
+    let shown = COLUMNS.len() - usize::from(all.iter().all(|status| status.way_in.is_empty()));
+    let mut table = Table::new(&COLUMNS[..shown]);
     let problems = Vec::from_iter(all.iter().filter_map(|status| Some((status.route.clone(), status.why_closed()?))));
-    for RouteStatus { route, service, port, tasks, certificate, traffic, guards, removed_service, .. } in all {
+    for RouteStatus { route, service, port, tasks, certificate, traffic, guards, removed_service, way_in, .. } in all {
         let guards = match &guards[..] {
             [] if removed_service.is_empty() => "-".into(),
             [] => "closed".into(),
@@ -148,7 +186,19 @@ async fn list(format: Option<String>, client: &Client) -> anyhow::Result<()> {
         let (service, port) = if service.is_empty() { ("-".into(), "-".into()) } else { (service, port.to_string()) };
         let [rate, failed, latency] = traffic.describe();
         let certificate = certificate.map_or("-".into(), |status| status.describe(SystemTime::now().into()));
-        table.row([route, service, port, tasks.to_string(), format!("{rate}/s"), failed, latency, certificate, guards]);
+        let cells = [
+            route,
+            service,
+            port,
+            tasks.to_string(),
+            format!("{rate}/s"),
+            failed,
+            latency,
+            certificate,
+            guards,
+            way_in,
+        ];
+        table.row(cells.into_iter().take(shown));
     }
     table.print_as(format.as_deref().map(Format::parse).transpose()?.as_ref())?;
     for (route, why) in problems {
@@ -202,6 +252,42 @@ impl UpdateFlags {
         set(&mut settings.acme_root, self.acme_root.map(read).transpose()?);
         set(&mut settings.acme_profile, self.acme_profile);
         settings.dns = self.dns.apply(settings.dns.take().unwrap_or_default())?;
+        self.way_in.apply(settings)
+    }
+}
+
+impl WayInFlags {
+    fn apply(self, settings: &mut GatewaySettings) -> anyhow::Result<()> {
+        let seconds = |text: String| match text.as_str() {
+            "" => Ok(RecordSettings::default().ttl_seconds),
+            _ => parse_typed_duration(&text)
+                .and_then(|time| time.as_secs().try_into().ok())
+                .with_context(|| format!("--dns-ttl is a duration like 30s, not {text:?}")),
+        };
+        if self.dns_records.unwrap_or(settings.records.is_some() && settings.dns.is_some()) {
+            let records = settings.records.get_or_insert_default();
+            set(&mut records.ttl_seconds, self.dns_ttl.map(seconds).transpose()?);
+            set(&mut records.private_addresses, self.dns_private_addresses);
+        } else {
+            let is_plain = self.dns_ttl.is_none() && self.dns_private_addresses.is_none();
+            anyhow::ensure!(is_plain, "--dns-ttl and --dns-private-addresses need --dns-records");
+            settings.records = None;
+        }
+        if let Some(text) = self.floating_address {
+            let command = settings.floating.take().map(|earlier| earlier.command).unwrap_or_default();
+            if !text.is_empty() {
+                let address =
+                    text.parse().with_context(|| format!("--floating-address is like 192.0.2.9, not {text:?}"))?;
+                settings.floating = Some(FloatingAddress { address, command });
+            }
+        }
+        match &mut settings.floating {
+            Some(floating) => set(&mut floating.command, self.floating_command),
+            None => anyhow::ensure!(
+                self.floating_command.is_none_or(|path| path.is_empty()),
+                "--floating-command needs --floating-address"
+            ),
+        }
         Ok(())
     }
 }

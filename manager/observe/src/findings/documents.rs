@@ -77,6 +77,8 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
             "; skep then makes it again from the namespace's objects",
         ),
         Some(Kind::ClosedRoute) => ("The guarded path of a removed service may fall to a wider route.", ""),
+        Some(Kind::HostRecords) => ("The DNS records of its host stay as they are.", "; skep then writes it again"),
+        Some(Kind::WayIn) => ("DNS records stay as they are, and no node gets the floating address.", ""),
         Some(Kind::Routes) => {
             ("Rules of its Ingress that lack something may not answer 503.", "; skep then writes it again")
         }

@@ -40,6 +40,12 @@ impl Hosts {
         Self { own, foreign }
     }
 
+    /// Whether a route for the host would create a name in DNS that no admin has chosen.
+    pub fn would_publish(&self, host: &str, state: &dyn ClusterState) -> bool {
+        let is_kept = state.cluster().is_some_and(|own| own.gateway.iter().any(|all| all.records_zone(host).is_some()));
+        is_kept && !self.own.contains(host) && state.document(&Kind::HostRecords.path("", host)).is_none()
+    }
+
     /// Whether a route for the host would take requests from another stack.
     pub fn is_taken(&self, host: &str) -> bool {
         self.foreign.contains(host)

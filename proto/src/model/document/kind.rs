@@ -22,6 +22,7 @@ use crate::model::stack::Stack;
 use crate::model::stack::points::Points;
 use crate::model::stack::policy::Policy;
 use crate::model::stack::release::Release;
+use crate::model::way_in::{HostRecords, WayIn};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -33,6 +34,7 @@ pub enum Kind {
     ClosedRoute,
     Follow,
     Images,
+    HostRecords,
     SessionKey,
     Logins,
     Namespace,
@@ -48,6 +50,7 @@ pub enum Kind {
     Target,
     Token,
     Undo,
+    WayIn,
     Webhook,
 }
 
@@ -75,7 +78,7 @@ impl Stored for UndoOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
@@ -84,6 +87,7 @@ impl Kind {
         Self::ClosedRoute,
         Self::Follow,
         Self::Images,
+        Self::HostRecords,
         Self::SessionKey,
         Self::Logins,
         Self::Namespace,
@@ -99,6 +103,7 @@ impl Kind {
         Self::Target,
         Self::Token,
         Self::Undo,
+        Self::WayIn,
         Self::Webhook,
     ];
 
@@ -117,6 +122,7 @@ impl Kind {
             Self::Claim => "claims.skep",
             Self::ClosedRoute => "closed-routes.skep",
             Self::Follow => "follows.skep",
+            Self::HostRecords => "host-records.skep",
             Self::SessionKey => "keys.skep",
             Self::Logins => "logins.skep",
             Self::Namespace => "networks.skep",
@@ -133,6 +139,7 @@ impl Kind {
             Self::Target => "targets.skep",
             Self::Token => "tokens.skep",
             Self::Undo => "undo.skep",
+            Self::WayIn => "way-in.skep",
             Self::Webhook => "webhooks.skep",
         }
     }
@@ -169,6 +176,7 @@ impl Document {
             Some(Kind::Follow) => self.read::<Follow>().map(drop),
             Some(Kind::Logins) => self.read::<Logins>().map(drop),
             Some(Kind::SealingKey) => self.read::<SealingKey>().map(drop),
+            Some(Kind::HostRecords) => self.read::<HostRecords>().map(drop),
             Some(Kind::SessionKey) => self.read::<SessionKey>().map(drop),
             Some(Kind::Namespace) => self.read::<Namespace>().map(drop),
             Some(Kind::Pod) => self.read::<PodRecord>().map(drop),
@@ -183,6 +191,7 @@ impl Document {
             Some(Kind::Release) => self.read::<Release>().map(drop),
             Some(Kind::Undo) => self.read::<UndoOutline>().map(drop),
             Some(Kind::Token) => self.read::<TokenRecord>().map(drop),
+            Some(Kind::WayIn) => self.read::<WayIn>().map(drop),
             Some(Kind::Webhook) => self.read::<Webhook>().map(drop),
             // Nothing in this release depends on it.
             None if self.is_own() => self.parse::<IgnoredAny>().map(drop),

@@ -50,6 +50,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Certificate => again::<CertificateRecord>(&sample),
                 Kind::Claim => again::<ClaimRecord>(&sample),
                 Kind::ClosedRoute => again::<crate::model::route::closed::ClosedRoute>(&sample),
+                Kind::HostRecords => again::<crate::model::way_in::HostRecords>(&sample),
                 Kind::SessionKey => again::<SessionKey>(&sample),
                 Kind::Namespace => again::<Namespace>(&sample),
                 Kind::Pod => again::<crate::model::kube::record::PodRecord>(&sample),
@@ -61,6 +62,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Release => again::<crate::model::stack::release::Release>(&sample),
                 Kind::Undo => again::<super::kind::UndoOutline>(&sample),
                 Kind::Token => again::<TokenRecord>(&sample),
+                Kind::WayIn => again::<crate::model::way_in::WayIn>(&sample),
                 Kind::Webhook => again::<Webhook>(&sample),
             };
             assert_eq!((json(&written), cause(&sample)), (json(&sample.content), None), "{}", sample.path);

@@ -142,6 +142,16 @@ codes! {
         CertificateExpiring(Certificate): "warning; failed with less than three days left",
         /// A certificate from a secret has expired, or clients refuse it.
         CertificateInvalid(Certificate): "failed",
+        /// A host has DNS records that are not this cluster's, so they do not follow the nodes.
+        DnsRecordsForeign(Route): "warning",
+        /// The DNS provider does not read or change the records of a host. Only the first host is named.
+        DnsRecordsFailing(Route): "warning; failed if they lead to a node that is no way in",
+        /// A ready node gets no clients: its gateway does not answer the leader, or it has no address for DNS.
+        NodeNoWayIn(Node): "warning",
+        /// No node can be put into DNS, none has the floating address, or both wait after a restore.
+        NoWayIn(Cluster): "failed; warning after a restore",
+        /// A node cannot take the floating address, or its command for that fails.
+        FloatingAddressFailing(Node): "warning; failed on the node that has the lease",
     }
     "Volumes and standbys" {
         /// Services of a stack mount one name on different nodes, and do not see each other's files.

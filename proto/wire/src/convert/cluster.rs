@@ -4,6 +4,7 @@ use super::field::record;
 use crate::objects as wire;
 use skep_proto::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings};
+use skep_proto::model::way_in::{FloatingAddress, RecordSettings};
 use skep_proto::model::{Cluster, ClusterSpec};
 
 record!(Cluster {
@@ -36,7 +37,11 @@ record!(GatewaySettings {
     acme_root,
     acme_profile,
     dns,
+    records,
+    floating,
 });
+record!(RecordSettings { ttl_seconds, private_addresses });
+record!(FloatingAddress { address, command });
 record!(DnsSettings { provider, secret, zones, wait_seconds, all_hosts });
 record!(RootRotation { root, cross_signed, join_tokens });
 record!(Unlock { key });

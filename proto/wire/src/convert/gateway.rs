@@ -9,7 +9,7 @@ use skep_proto::model::gateway::{CanaryShare, GatewayChange, HostCertificate, No
 use skep_proto::model::route::RouteAddress;
 use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
 
-record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained });
+record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained, floating });
 record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports, reserved });
 record!(RouteAddress { host, path, is_exact });
 record!(CanaryShare { began, percent });

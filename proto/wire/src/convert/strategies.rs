@@ -42,6 +42,7 @@ use skep_proto::model::task::*;
 use skep_proto::model::transfer::*;
 use skep_proto::model::view::*;
 use skep_proto::model::volume::VolumeLabels;
+use skep_proto::model::way_in::{FloatingAddress, RecordSettings};
 use skep_proto::model::*;
 
 /// A type with a strategy for arbitrary values.
@@ -209,8 +210,10 @@ structs! {
     Decision { at, text }
     GatewaySettings {
         http_port, https_port, nodes, trusted_proxies, proxy_protocol, access_log, acme_directory, acme_email, acme_root,
-        acme_profile, dns
+        acme_profile, dns, records, floating
     }
+    RecordSettings { ttl_seconds, private_addresses }
+    FloatingAddress { address, command }
     DnsSettings { provider, secret, zones, wait_seconds, all_hosts }
     ScheduledRuns { decided_at, last_at, iteration }
     ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage }

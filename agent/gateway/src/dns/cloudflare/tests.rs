@@ -89,3 +89,20 @@ async fn a_wrong_token_and_an_unknown_zone_are_named() {
     let unknown = change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, Change::Add).await;
     assert!(unknown.unwrap_err().contains("no zone example.org"));
 }
+
+#[tokio::test]
+async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
+    let ((base, records), name) = (start().await, "example.com");
+    let mail = json!({"id": "b", "type": "TXT", "name": name, "content": "v=spf1 -all"});
+    let old = json!({"id": "a", "type": "A", "name": name, "content": "192.0.2.1", "proxied": true});
+    lock(&records).extend([old, mail.clone()]);
+    let zone = Zone { name, provider: crate::dns::DnsProvider::Cloudflare, secret: "right" };
+    let new = std::net::IpAddr::from([192, 0, 2, 2]);
+    let update = Update { addresses: [new].into(), owner: Some("own".into()), ..Update::default() };
+    for _ in 0..2 {
+        assert_eq!(write(&base, &zone, name, &update).await, Ok(()));
+    }
+    assert_eq!(list(&base, &zone, name).await, Ok(vec![Entry::Owner("own".into()), Entry::Address(new)]));
+    let records = lock(&records);
+    assert_eq!((&records[0], &records[2]["proxied"]), (&mail, &json!(true)));
+}

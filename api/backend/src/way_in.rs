@@ -1,0 +1,49 @@
+//! The nodes' gateways and the DNS provider, as the leader uses them. The daemon has the client.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use async_trait::async_trait;
+use skep_proto::model::dns_provider::DnsProvider;
+use skep_proto::model::gateway::GatewaySettings;
+
+/// Each call has a time limit. Errors are texts for the user.
+#[async_trait]
+pub trait WayInClient: Send + Sync + 'static {
+    /// Succeeds if a gateway at the address is ready.
+    async fn probe(&self, address: IpAddr, settings: &GatewaySettings) -> Result<(), String>;
+
+    /// For a name without records, a provider may return those of a wildcard.
+    async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, String>;
+
+    /// It can be repeated, and adds addresses before it removes any.
+    async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String>;
+}
+
+pub struct Zone<'a> {
+    pub name: &'a str,
+    pub provider: DnsProvider,
+    /// The content of the provider's secret.
+    pub secret: &'a str,
+}
+
+/// The records of one name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Records {
+    pub addresses: BTreeSet<IpAddr>,
+    /// The ids of the clusters that have marked it with a TXT record.
+    pub owners: BTreeSet<String>,
+    /// The target of its CNAME, without the final dot.
+    pub alias: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Update {
+    /// They replace all that the name has.
+    pub addresses: BTreeSet<IpAddr>,
+    pub ttl_seconds: u32,
+    /// The cluster whose mark is added.
+    pub owner: Option<String>,
+    /// The clusters whose marks are removed.
+    pub former_owners: BTreeSet<String>,
+}
