@@ -93,6 +93,7 @@ impl Node {
     pub fn can_be_way_in(&self) -> bool {
         self.spec.availability != Availability::Drain
             && self.state != NodeState::Disconnected
+            && !self.is_shutting_down()
             && self.description.gateway_error.is_empty()
     }
 }

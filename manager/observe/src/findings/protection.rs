@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_failover_and_a_lease_that_needs_one_machine_are_findings() {
         let failed_over =
-            problems(&[], |record, _| record.failover = Some(Failover { at: Timestamp(1), from: "w1".into() }));
+            problems(&[], |record, _| record.failover = Some(Failover { at: Timestamp(1), from: "w1".into(), lost: None }));
         assert_eq!(failed_over, ["The volume data has failed over from w1, and may lack its last writes"]);
         assert!(problems(&[], |record, _| record.is_leased = true)[0].contains("cannot fail over"));
     }

@@ -18,7 +18,7 @@ use super::{failed, services};
 use crate::messages::{Base64, FileContent};
 use crate::observe::{is_of, with_network_names};
 use crate::revisions::History;
-use crate::{Request, ResolveImage, StackError};
+use crate::{Request, StackError};
 
 const FORMAT: u32 = 1;
 
@@ -76,10 +76,11 @@ impl Point {
     ) -> Result<Self, StackError> {
         let last = History::of(state, stack)?.revisions.pop().unwrap_or_default();
         let (mut wanted, mut point) = (
-            Wanted { name: stack.to_owned(), services: BTreeMap::new(), ..last.wanted },
+            Wanted { name: stack.to_owned(), ..last.wanted },
             Self { format: FORMAT, revision: last.number, ..Self::default() },
         );
         let own = Request { wanted: Wanted { name: stack.to_owned(), ..Wanted::default() }, ..Request::default() };
+        let declared = std::mem::take(&mut wanted.services);
         for service in services(state, stack) {
             let (name, mut credentials) = (&service.spec.annotations.name, Credentials::default());
             for image in service.spec.task.images() {
@@ -95,7 +96,12 @@ impl Point {
                 .flat_map(|storage| storage.nodes.iter().chain(&storage.home))
                 .filter_map(|node| state.node(*node));
             point.nodes.extend(nodes.map(|node| (node.id.to_string(), node.description.hostname.clone())));
-            wanted.services.insert(name.clone(), with_network_names(&service.spec, state));
+            let mut spec = with_network_names(&service.spec, state);
+            // The apply finds those of the image again. In its revision they would count as the file's.
+            if let Some(declared) = declared.get(name) {
+                spec.task.placement.platforms.clone_from(&declared.task.placement.platforms);
+            }
+            wanted.services.insert(name.clone(), spec);
         }
         let attached = BTreeSet::from_iter(
             wanted.services.values().flat_map(|spec| &spec.task.networks).map(|network| &network.target),
@@ -199,7 +205,6 @@ impl Point {
             source: format!("recovery point {id:.8}"),
             how: How { force: true, prune: Prune::Labelled },
             credentials: self.credentials.clone(),
-            resolve: ResolveImage::Never,
             ..Request::default()
         }
     }

@@ -292,7 +292,7 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers, volume_epochs, volume_labels, gateway_error, listeners
+        transfers, volume_epochs, volume_labels, gateway_error, listeners, departure
     }
     Listener { protocol, port, address, program }
     VolumeLabels { name, labels }
