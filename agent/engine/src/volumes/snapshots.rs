@@ -23,7 +23,7 @@ struct Description {
     size: u64,
 }
 
-/// A directory in which a snapshot is made. It is deleted unless it becomes one.
+/// A directory for a copy of a volume. It is deleted unless it becomes a snapshot, also after a crash.
 pub struct Draft {
     volumes: Volumes,
     pub dir: PathBuf,
@@ -43,7 +43,12 @@ impl Volumes {
         if self.snapshot_dir(volume, name)?.exists() {
             return Err(VolumeError::SnapshotExists { volume: volume.to_owned(), name: name.to_owned() });
         }
-        Ok(Draft { volumes: self.clone(), dir: self.0.tmp() })
+        Ok(self.draft())
+    }
+
+    /// A new path on the file system of the volumes.
+    pub fn draft(&self) -> Draft {
+        Draft { volumes: self.clone(), dir: self.0.tmp() }
     }
 
     /// The draft's `_data` must be complete and durable.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! [`LocalCopy`] runs the same passes on one node. [`Standby`] receives them in rounds, for a group of folders that is
-//! only ever seen complete; its sender holds each last pass in a [`Spool`].
+//! only ever seen complete; [`Primary`] sends them.
 //!
 //! All calls block. The streams and the content of both folders are untrusted: nothing outside a root is read or
 //! written. `README.md` has the format, and the rules by which a pass skips a file.
@@ -20,6 +20,7 @@ pub mod fuzz;
 mod hash;
 mod local;
 mod path;
+mod primary;
 mod progress;
 mod replica;
 mod source;
@@ -34,7 +35,8 @@ mod wire;
 mod write;
 
 pub use error::Error;
-pub use local::LocalCopy;
+pub use local::{LocalCopy, has_clones};
+pub use primary::Primary;
 pub use progress::Progress;
 pub use replica::Replica;
 pub use source::Source;

@@ -1,10 +1,10 @@
-//! Sends rounds to a standby: passes while the containers run, and last passes while they are frozen.
+//! Sends rounds to a standby. The containers are frozen only while a round is captured, never while it is sent.
 
 use std::io::Read;
 use std::time::Duration;
 
 use skep_containers::capture::{CaptureError, while_frozen};
-use skep_mirror::{Pass, Progress, Source, Spool};
+use skep_mirror::{Primary, Progress};
 use skep_proto::model::standby::StandbyPeer;
 use skep_runner::Runner;
 use skep_wire::peers::{PullResponse, VolumeLabels};
@@ -13,10 +13,12 @@ use tonic::Status;
 
 use super::pipe::Pipe;
 use super::server::{Answer, broken, failed, refused};
-use super::store::Calls;
+use super::store::{Calls, is_in_use};
 
 /// The containers run this many times as long as a standby's round freezes them, whatever its interval.
 const RUN_FACTOR: u32 = 19;
+/// Between two checks for containers while a round waits.
+const USERS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Volumes that a standby may read.
 pub struct Rounds {
@@ -41,31 +43,31 @@ impl Rounds {
     }
 
     pub fn send(&self, pipe: &mut Pipe<Answer>, progress: &Progress) -> Result<(), Status> {
-        let (mut sources, mut spool_dir) = (Vec::new(), std::path::PathBuf::new());
-        for name in &self.volumes {
-            let content = self.runner.volumes.movable(name).map_err(|error| refused(&error))?.mountpoint;
-            sources.push(Source::open(&content, pipe).map_err(failed)?);
-            spool_dir = content.parent().unwrap_or(&content).to_owned();
-        }
+        let content = |name: &String| self.runner.volumes.movable(name).map(|volume| volume.mountpoint);
+        let roots = self.volumes.iter().map(content).collect::<Result<Vec<_>, _>>().map_err(|error| refused(&error))?;
+        // It has the clones, and is deleted when this call ends, or else at the next start of the daemon.
+        let scratch = self.runner.volumes.draft();
+        let mut primary = Primary::open(&roots, &scratch.dir, pipe, progress).map_err(failed)?;
         let mut earliest = Instant::now();
         loop {
             pipe.read_exact(&mut [0]).map_err(broken)?;
-            pipe.wait(async { sleep_until(earliest).await }).map_err(broken)?;
-            sources
-                .iter_mut()
-                .try_for_each(|source| source.pass(Pass::Live, pipe, progress).map(drop))
-                .map_err(failed)?;
-            // The network must not lengthen the pause.
-            let mut spool = Spool::new(&spool_dir);
-            let last =
-                || sources.iter_mut().try_for_each(|source| source.pass(Pass::Last, &mut spool, progress).map(drop));
-            let pause =
-                while_frozen(&self.runner, &self.volumes, self.max_pause, last).map_err(|error| match error {
-                    CaptureError::Copy(error) => failed(error),
-                    other => refused(&other),
-                })?;
+            pipe.wait(self.let_containers_run(earliest)).map_err(broken)?;
+            primary.prepare(pipe, progress).map_err(failed)?;
+            let pause = while_frozen(&self.runner, &self.volumes, self.max_pause, || primary.capture(progress));
+            let pause = pause.map_err(|error| match error {
+                CaptureError::Copy(error) => failed(error),
+                other => refused(&other),
+            })?;
+            tracing::debug!(volume.name = self.volumes[0], pause_seconds = pause.as_secs_f64(), "captured a round");
             earliest = Instant::now() + pause * RUN_FACTOR;
-            spool.send(pipe).map_err(failed)?;
+            primary.send(pipe, progress).map_err(failed)?;
+        }
+    }
+
+    /// Returns early once no container uses the volumes, so that the last round before a shutdown is not delayed.
+    async fn let_containers_run(&self, until: Instant) {
+        while Instant::now() < until && self.volumes.iter().any(|name| is_in_use(&self.runner, name)) {
+            sleep_until(until.min(Instant::now() + USERS_INTERVAL)).await;
         }
     }
 }

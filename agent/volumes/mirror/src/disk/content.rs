@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use rustix::fs::{SeekFrom, seek};
@@ -20,20 +21,27 @@ pub struct Chunks<'a> {
     position: u64,
     /// Where the current run of data ends.
     data_end: u64,
+    /// Where the selected range ends.
+    end: u64,
 }
 
 impl<'a> Chunks<'a> {
     pub fn new(file: &'a File, size: u64) -> Self {
-        Self { file, size, position: 0, data_end: 0 }
+        Self { file, size, position: 0, data_end: 0, end: size }
+    }
+
+    /// Reads only `range` from now on: whole blocks or up to the end of the file, and after the previous range.
+    pub fn select(&mut self, range: &Range<u64>) {
+        (self.position, self.end) = (self.position.max(range.start), range.end);
     }
 
     /// Returns the number of a block, and the content from there: whole blocks, or up to the end of the file.
     /// `buffer` has [`CHUNK`] bytes.
     pub fn next<'b>(&mut self, buffer: &'b mut [u8]) -> io::Result<Option<(u64, &'b [u8])>> {
-        if self.position >= self.data_end && !self.find_data()? {
+        if (self.position >= self.data_end && !self.find_data()?) || self.position >= self.end {
             return Ok(None);
         }
-        let chunk = &mut buffer[..(self.data_end - self.position).min(CHUNK as u64) as usize];
+        let chunk = &mut buffer[..(self.data_end.min(self.end) - self.position).min(CHUNK as u64) as usize];
         let mut filled = 0;
         while filled < chunk.len() {
             match self.file.read_at(&mut chunk[filled..], self.position + filled as u64) {

@@ -1,6 +1,7 @@
 //! The system calls of both sides. Every path is resolved below a [`Root`], and no device or pipe is opened for I/O.
 
 mod content;
+pub mod extents;
 mod handle;
 mod root;
 mod scan;

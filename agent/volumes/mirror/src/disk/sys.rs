@@ -1,10 +1,60 @@
-//! sync_file_range(2) and ioctl_ficlonerange(2).
+//! sync_file_range(2), ioctl_ficlonerange(2) and FIEMAP.
 #![allow(unsafe_code, reason = "rustix has no wrapper for these calls")]
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use rustix::io::Errno;
+
+/// `f_type` of statfs(2).
+pub const XFS: u32 = 0x5846_5342;
+const EXTENTS_PER_CALL: usize = 512;
+
+/// `struct fiemap` of linux/fiemap.h, with room for its answer.
+#[repr(C)]
+pub struct Fiemap {
+    header: FiemapHeader,
+    extents: [FiemapExtent; EXTENTS_PER_CALL],
+}
+
+#[repr(C)]
+#[derive(Default)]
+struct FiemapHeader {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped: u32,
+    capacity: u32,
+    reserved: u32,
+}
+
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub struct FiemapExtent {
+    pub logical: u64,
+    pub physical: u64,
+    pub length: u64,
+    reserved_wide: [u64; 2],
+    pub flags: u32,
+    reserved: [u32; 3],
+}
+
+impl Fiemap {
+    pub fn new() -> Self {
+        Self { header: FiemapHeader::default(), extents: [FiemapExtent::default(); EXTENTS_PER_CALL] }
+    }
+
+    /// The first extents that overlap `range`.
+    pub fn read(&mut self, file: BorrowedFd<'_>, range: &Range<u64>) -> io::Result<&[FiemapExtent]> {
+        let (start, length, capacity) = (range.start, range.end - range.start, EXTENTS_PER_CALL as u32);
+        self.header = FiemapHeader { start, length, capacity, ..FiemapHeader::default() };
+        let request = libc::_IOWR::<FiemapHeader>(b'f'.into(), 11);
+        // SAFETY: `self` has the layout of this request, and the kernel writes at most `capacity` extents into it.
+        let result = unsafe { libc::ioctl(file.as_raw_fd(), request, std::ptr::from_mut(self)) };
+        if result < 0 { Err(io::Error::last_os_error()) } else { Ok(&self.extents[..self.header.mapped as usize]) }
+    }
+}
 
 /// Writes the file's dirty pages and waits for them, which write-protects them in every mapping.
 pub fn write_back(file: BorrowedFd<'_>) -> io::Result<()> {

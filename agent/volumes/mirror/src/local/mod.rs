@@ -3,21 +3,29 @@
 pub mod state;
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use self::state::Circumstances;
-use crate::disk::{Context, Root, Status};
+use crate::disk::{Context, Root, Status, sys};
 use crate::hash::{Hasher, Key};
 use crate::replica::survey;
 use crate::source::Output;
 use crate::write::{Unsynced, Writer};
 use crate::{Error, Pass, PassSummary, Progress, Source};
 
+/// After a live pass that was this short, little is left for the last one: with clones, and without.
+const SHORT_CLONING: Duration = Duration::from_millis(50);
+const SHORT_READING: Duration = Duration::from_millis(500);
+const MAX_LIVE_PASSES: usize = 8;
+/// For the passes after the first. They delay a round, and so add to what a failover loses.
+const MAX_REPEATING: Duration = Duration::from_secs(5);
+
 /// A consistent copy of a folder on the same node: live passes, a last pass while no writer runs, then `close`.
 pub struct LocalCopy {
     pub(crate) source: Source,
     dir: Root,
     key: Key,
-    writer: Writer,
+    pub(crate) writer: Writer,
     clones: bool,
 }
 
@@ -37,7 +45,21 @@ impl LocalCopy {
                 (key, survey(&copy, &mut Hasher::new(&key), !clones, progress)?, Unsynced::Everything)
             }
         };
-        Ok(Self { source: Source::new(source, &key, table)?, dir, key, writer: Writer::new(copy, unsynced), clones })
+        let mut writer = Writer::new(copy, unsynced);
+        writer.compares_extents =
+            clones && rustix::fs::fstatfs(&dir).context("read", &dir, b"")?.f_type as u32 == sys::XFS;
+        Ok(Self { source: Source::new(source, &key, table)?, dir, key, writer, clones })
+    }
+
+    /// Runs live passes over all copies until a further one would not shorten the last pass.
+    pub fn catch_up(copies: &mut [Self], progress: &Progress) -> Result<(), Error> {
+        let (clones, mut times) = (copies.iter().all(|copy| copy.clones), Vec::new());
+        while needs_pass(clones, &times) {
+            let began = Instant::now();
+            copies.iter_mut().try_for_each(|copy| copy.pass(Pass::Live, progress).map(drop))?;
+            times.push(began.elapsed());
+        }
+        Ok(())
     }
 
     /// Brings the copy up to date, and syncs nothing. Cloned bytes count as neither read nor sent.
@@ -61,9 +83,50 @@ impl LocalCopy {
     }
 }
 
-/// Probes with two files of its own, because nothing may be created in the source.
-fn can_clone(source: &Root, dir: &Root) -> Result<bool, Error> {
+/// Whether the file system of `dir` has reflinks.
+pub fn has_clones(dir: &Path) -> bool {
+    Root::open(dir).is_ok_and(|dir| probe(&dir).is_ok())
+}
+
+pub fn can_clone(source: &Root, dir: &Root) -> Result<bool, Error> {
     let device = |root| Status::at(root, b"").map(|status| status.device()).context("read", root, b"");
-    let probe = || std::io::Result::Ok(rustix::fs::ioctl_ficlone(dir.create_unnamed()?, dir.create_unnamed()?)?);
-    Ok(device(source)? == device(dir)? && probe().is_ok())
+    Ok(device(source)? == device(dir)? && probe(dir).is_ok())
+}
+
+/// Uses two files of its own, because nothing may be created in the source.
+fn probe(dir: &Root) -> std::io::Result<()> {
+    Ok(rustix::fs::ioctl_ficlone(dir.create_unnamed()?, dir.create_unnamed()?)?)
+}
+
+/// `times` are those of the live passes so far. A pass that clones handles what was written during the previous one, so
+/// the times fall to a floor. A pass that reads takes as long as the second.
+fn needs_pass(clones: bool, times: &[Duration]) -> bool {
+    match *times {
+        [] => true,
+        [first] => first > if clones { SHORT_CLONING } else { SHORT_READING },
+        [.., previous, last] => {
+            // A pass that took much longer than the previous one has met a burst, such as a checkpoint.
+            let is_steady = last.abs_diff(previous) < previous / 4;
+            let is_spent = times.len() >= MAX_LIVE_PASSES || times[1..].iter().sum::<Duration>() > MAX_REPEATING;
+            clones && last > SHORT_CLONING && !is_steady && !is_spent
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn live_passes_end_when_they_are_short_or_steady_or_many() {
+        let passes = |clones, millis: &[u64]| {
+            let times = Vec::from_iter(millis.iter().copied().map(Duration::from_millis));
+            (0..=times.len()).find(|&count| !needs_pass(clones, &times[..count]))
+        };
+        assert_eq!(passes(true, &[900, 200, 40, 10]), Some(3));
+        assert_eq!(passes(true, &[900, 200, 800, 300, 280, 270]), Some(5));
+        assert_eq!(passes(true, &[900, 200].repeat(9)), Some(MAX_LIVE_PASSES));
+        assert_eq!(passes(true, &[9000, 4000, 2000, 900]), Some(3));
+        assert_eq!([passes(false, &[400, 100]), passes(false, &[9000, 900, 90])], [Some(1), Some(2)]);
+    }
 }

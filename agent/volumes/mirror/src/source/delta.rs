@@ -1,17 +1,22 @@
 //! Compares one inode with its copy, and sends the difference.
 
 use std::io;
+use std::num::NonZeroU64;
+use std::ops::Range;
 
-use rustix::fs::OFlags;
+use rustix::fs::{Advice, OFlags, fadvise};
 
 use super::Output;
 use super::pass::Sender;
-use super::settle::{Now, is_current};
-use crate::disk::{Chunks, Context, Entry, Handle, Status, is_replaced};
+use super::settle::Now;
+use crate::disk::{CHUNK, Chunks, Context, Entry, Handle, Status, is_replaced};
 use crate::hash::BLOCK;
 use crate::table::{Block, InodeId, Shape, block_count};
 use crate::wire::{Record, hash_attributes};
 use crate::{Error, Pass};
+
+/// Scattered ranges that the disk reads at a time.
+const READ_AHEAD: usize = 128;
 
 struct Delta<'a, 'b, 'out> {
     sender: &'a mut Sender<'b, 'out>,
@@ -28,14 +33,14 @@ pub fn send(
     inode: Option<InodeId>,
     buffer: &mut [u8],
 ) -> Result<Option<InodeId>, Error> {
-    if inode.is_some_and(|id| is_current(&sender.source.table[id], &entry.stamp)) {
+    if inode.is_some_and(|id| sender.source.is_current(id, &entry.stamp)) {
         return Ok(inode);
     }
     let (path, kind, now) = (&*entry.path, sender.summary.kind, Now::read());
     let Some((handle, status)) = open(sender, entry)? else { return Ok(None) };
     let (source, stamp) = (&mut *sender.source, status.stamp());
-    let is_settled =
-        source.rules.settle(kind, now, &handle, &entry.shape, &stamp).context("flush", &source.root, path)?;
+    let is_settled = source.written.is_none()
+        && source.rules.settle(kind, now, &handle, &entry.shape, &stamp).context("flush", &source.root, path)?;
     let attributes = handle.attributes(&status).context("read the attributes of", &source.root, path)?;
     let hash = Some(hash_attributes(&mut source.hasher, &attributes));
 
@@ -48,13 +53,29 @@ pub fn send(
         }
     };
     let differs = (source.table[id].attributes, source.table[id].size) != (hash, stamp.size);
+    let ranges = source.written.as_ref().and_then(|written| written.ranges(&source.table[id], &stamp));
     let old_blocks = std::mem::take(&mut source.table[id].blocks);
     let mut delta = Delta { sender, path, size: stamp.size, is_open: inode.is_none() };
     // A file that has blocks in the table could not be cloned before.
-    let is_cloned = entry.shape == Shape::File && old_blocks.is_empty() && delta.clone_content(&handle)?;
-    let blocks = if is_cloned { Box::default() } else { delta.send_content(&handle, &old_blocks, buffer)? };
-    if differs || delta.is_open {
-        delta.push(&Record::Close { attributes })?;
+    let may_clone = entry.shape == Shape::File && old_blocks.is_empty();
+    let mut blocks = Box::default();
+    if let Output::Folder { writer, .. } = &mut delta.sender.out
+        && may_clone
+        && writer.can_reclone(stamp.size)
+    {
+        if !delta.is_open {
+            writer.apply(&Record::Change { path, size: stamp.size })?;
+        }
+        writer.reclone(handle, attributes, delta.sender.progress)?;
+    } else {
+        if !(may_clone && delta.clone_content(&handle)?) {
+            let whole = 0..stamp.size;
+            let ranges = ranges.as_deref().unwrap_or(std::slice::from_ref(&whole));
+            blocks = delta.send_content(&handle, ranges, &old_blocks, buffer)?;
+        }
+        if differs || delta.is_open {
+            delta.push(&Record::Close { attributes })?;
+        }
     }
 
     let inode = &mut sender.source.table[id];
@@ -92,14 +113,52 @@ impl Delta<'_, '_, '_> {
         writer.clone_content(handle.file(), self.sender.progress)
     }
 
-    /// Sends the blocks that differ from `old` and the new holes. Returns the file's blocks.
-    fn send_content(&mut self, handle: &Handle, mut old: &[Block], buffer: &mut [u8]) -> Result<Box<[Block]>, Error> {
+    /// Sends the blocks within `ranges` that differ from `old`, and the new holes. Returns the file's blocks.
+    fn send_content(
+        &mut self,
+        handle: &Handle,
+        ranges: &[Range<u64>],
+        mut old: &[Block],
+        buffer: &mut [u8],
+    ) -> Result<Box<[Block]>, Error> {
         let mut blocks = Vec::with_capacity(old.len().max(usize::from(self.size > 0)));
         let mut chunks = Chunks::new(handle.file(), self.size);
+        for batch in ranges.chunks(READ_AHEAD) {
+            for range in batch {
+                self.advise(handle, range.start, (range.end - range.start).min(CHUNK as u64), Advice::WillNeed)?;
+            }
+            for range in batch {
+                blocks.extend_from_slice(take_before(block_count(range.start), &mut old));
+                chunks.select(range);
+                self.send_chunks(&mut chunks, &mut old, &mut blocks, buffer)?;
+                self.punch_before(block_count(range.end), &mut old)?;
+            }
+        }
+        blocks.extend_from_slice(take_before(block_count(self.size), &mut old));
+        self.advise(handle, 0, self.size, Advice::DontNeed)?;
+        Ok(blocks.into())
+    }
+
+    /// Only for a clone. It has a page cache of its own, which begins empty and must not displace that of its source.
+    fn advise(&self, handle: &Handle, offset: u64, length: u64, advice: Advice) -> Result<(), Error> {
+        let source = &*self.sender.source;
+        if source.written.is_none() || length == 0 {
+            return Ok(());
+        }
+        fadvise(handle.file(), offset, NonZeroU64::new(length), advice).context("read", &source.root, self.path)
+    }
+
+    fn send_chunks(
+        &mut self,
+        chunks: &mut Chunks<'_>,
+        old: &mut &[Block],
+        blocks: &mut Vec<Block>,
+        buffer: &mut [u8],
+    ) -> Result<(), Error> {
         while let Some((first, chunk)) = chunks.next(buffer).context("read", &self.sender.source.root, self.path)? {
             self.sender.progress.check()?;
             self.sender.summary.read += chunk.len() as u64;
-            self.punch_before(first, &mut old)?;
+            self.punch_before(first, old)?;
             // The offset in the chunk from which all blocks differ.
             let mut run = 0;
             for (index, content) in chunk.chunks(BLOCK).enumerate() {
@@ -114,14 +173,12 @@ impl Delta<'_, '_, '_> {
             }
             self.write(first + (run / BLOCK) as u64, &chunk[run..])?;
         }
-        self.punch_before(block_count(self.size), &mut old)?;
-        Ok(blocks.into())
+        Ok(())
     }
 
     /// Takes the blocks before `end` from `old`: the file has no data there any longer.
     fn punch_before(&mut self, end: u64, old: &mut &[Block]) -> Result<(), Error> {
-        let (gone, rest) = old.split_at(old.iter().take_while(|block| block.number < end).count());
-        *old = rest;
+        let gone = take_before(end, old);
         let (Some(first), Some(last)) = (gone.first(), gone.last()) else { return Ok(()) };
         self.push(&Record::Punch { block: first.number, count: last.number - first.number + 1 })
     }
@@ -141,4 +198,10 @@ impl Delta<'_, '_, '_> {
         }
         self.sender.out.push(record)
     }
+}
+
+fn take_before<'a>(end: u64, blocks: &mut &'a [Block]) -> &'a [Block] {
+    let (taken, rest) = blocks.split_at(blocks.iter().take_while(|block| block.number < end).count());
+    *blocks = rest;
+    taken
 }

@@ -10,10 +10,11 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 pub use self::output::Output;
-use crate::disk::Root;
+use crate::disk::{Root, Stamp};
 use crate::hash::{Hasher, Key};
-use crate::table::Table;
+use crate::table::{InodeId, Table};
 use crate::wire::{FrameWriter, inventory};
+use crate::write::Written;
 use crate::{Error, Pass, PassSummary, Progress};
 
 /// The sending side of a copy. It keeps in memory what the copy has.
@@ -22,6 +23,8 @@ pub struct Source {
     hasher: Hasher,
     table: Table,
     rules: settle::Rules,
+    /// If the folder is a local copy: all that has changed since the previous pass. It replaces `rules`.
+    pub(crate) written: Option<Written>,
     is_interrupted: bool,
 }
 
@@ -44,7 +47,14 @@ impl Source {
     }
 
     pub(crate) fn new(root: Root, key: &Key, table: Table) -> Result<Self, Error> {
-        Ok(Self { hasher: Hasher::new(key), table, rules: settle::Rules::of(&root)?, root, is_interrupted: false })
+        Ok(Self {
+            hasher: Hasher::new(key),
+            table,
+            rules: settle::Rules::of(&root)?,
+            root,
+            written: None,
+            is_interrupted: false,
+        })
     }
 
     /// What the copy holds.
@@ -60,6 +70,13 @@ impl Source {
         let summary = pass::send(self, kind, out, progress).map_err(|error| progress.attribute(error))?;
         self.is_interrupted = false;
         Ok(summary)
+    }
+
+    fn is_current(&self, id: InodeId, stamp: &Stamp) -> bool {
+        match &self.written {
+            Some(written) => written.is_current(&self.table[id], stamp),
+            None => settle::is_current(&self.table[id], stamp),
+        }
     }
 
     /// Tests do not wait for files to age.

@@ -44,7 +44,7 @@ pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progres
     let mut sender = Sender { source, out, progress, summary };
     sender.out.push(&Record::Begin { kind, files, size })?;
     sender.out.flush()?;
-    if kind == Pass::Live {
+    if kind == Pass::Live && sender.source.written.is_none() {
         let Source { root, table, rules, .. } = &*sender.source;
         let is_stale =
             |entry: &Entry, target: &Target| target.inode.is_none_or(|id| !is_current(&table[id], &entry.stamp));
@@ -54,6 +54,9 @@ pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progres
     let mut buffer = vec![0; CHUNK];
     let mut parking = sender.remove_names(removals)?;
     sender.add_names(&entries, &mut targets, anchors, &mut parking, &mut buffer)?;
+    if let Output::Folder { writer, .. } = &mut sender.out {
+        writer.finish_reclones(progress)?;
+    }
     if sender.source.table.get(&parking.folder).is_some() {
         sender.remove(&parking.folder)?;
     }

@@ -33,7 +33,7 @@ pub struct Now(i64);
 impl Rules {
     pub fn of(root: &Root) -> Result<Self, Error> {
         // The type of these numbers depends on the architecture and the C library.
-        let known = [libc::EXT4_SUPER_MAGIC as u32, 0x5846_5342 /* XFS */, libc::BTRFS_SUPER_MAGIC as u32];
+        let known = [libc::EXT4_SUPER_MAGIC as u32, sys::XFS, libc::BTRFS_SUPER_MAGIC as u32];
         let file_system = fs::fstatfs(root).context("read", root, b"")?.f_type as u32;
         Ok(Self { min_age: MIN_AGE, sees_mapped_stores: known.contains(&file_system) })
     }

@@ -22,7 +22,7 @@ impl Folders {
 
     /// Runs `passes`, closes, and compares the folders. Returns the bytes read and written.
     #[track_caller]
-    fn snapshot(&self, passes: &[Pass], keep_state: bool) -> (u64, u64) {
+    pub fn snapshot(&self, passes: &[Pass], keep_state: bool) -> (u64, u64) {
         let (mut copy, progress) = (self.open_local(), Progress::default());
         let summaries: Vec<_> = passes.iter().map(|kind| copy.pass(*kind, &progress).unwrap()).collect();
         copy.close(keep_state, &progress).unwrap();
@@ -30,7 +30,7 @@ impl Folders {
         summaries.iter().fold((0, 0), |(read, sent), summary| (read + summary.read, sent + summary.sent))
     }
 
-    fn on(disk: &Disk) -> Self {
+    pub fn on(disk: &Disk) -> Self {
         let (from, to) = (disk.path.join("from"), disk.path.join("to"));
         fs::create_dir(&from).unwrap();
         Self { from, to, ..Self::copy_in_memory() }

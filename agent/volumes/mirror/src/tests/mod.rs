@@ -5,6 +5,7 @@ mod failures;
 mod fidelity;
 mod local;
 mod passes;
+mod primary;
 mod random;
 mod spool;
 mod standby;

@@ -1,6 +1,8 @@
 //! One inode of a copy, from the record that opens it to the one that closes it.
 
 use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 
@@ -9,15 +11,14 @@ use rustix::io::Errno;
 
 use super::Unsynced;
 use crate::attributes::Attributes;
-use crate::disk::{Context, Handle, Root, Status, sys};
+use crate::disk::extents::CLONE_STEP;
+use crate::disk::{CHUNK, Context, Handle, Root, Status, sys};
 use crate::hash::BLOCK;
 use crate::table::Shape;
 use crate::{Error, Pass, Progress};
 
 /// The disk starts to write after this many bytes of a file, so that it works while more arrive.
 const WRITE_BEHIND: u64 = 8 << 20;
-/// Bytes per clone. The kernel locks the source during one, and cannot be cancelled.
-const CLONE_STEP: u64 = 64 << 20;
 const BLOCK_BYTES: u64 = BLOCK as u64;
 
 pub struct OpenInode {
@@ -99,6 +100,17 @@ impl OpenInode {
         Ok(true)
     }
 
+    /// Makes a range within the file's size equal to that of `source`, and leaves no dirty page.
+    pub fn clone_range(&self, root: &Root, source: &File, range: Range<u64>) -> Result<(), Error> {
+        match sys::clone_range(source.as_fd(), self.handle.file().as_fd(), range.start, range.end - range.start) {
+            // A writer has changed the size of the source, or the file system refuses this pair of files.
+            Err(Errno::INVAL | Errno::XDEV | Errno::OPNOTSUPP) => {
+                self.copy_range(source, range).context("write", root, &self.path)
+            }
+            result => result.context("clone a file to", root, &self.path),
+        }
+    }
+
     /// Lets the disk start on a large file. Call it after a write.
     pub fn write_behind(&mut self, root: &Root) -> Result<(), Error> {
         self.start_write_back(root, WRITE_BEHIND)
@@ -129,6 +141,31 @@ impl OpenInode {
         &self.path
     }
 
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// The size on the disk, and what it must become.
+    pub fn sizes(&self) -> (u64, u64) {
+        (self.current_size, self.size)
+    }
+
+    /// Copies as much of the range as the source has.
+    fn copy_range(&self, mut source: &File, range: Range<u64>) -> std::io::Result<()> {
+        let mut chunk = Vec::with_capacity(CHUNK);
+        for offset in range.clone().step_by(CHUNK) {
+            chunk.clear();
+            source.seek(SeekFrom::Start(offset))?;
+            source.take((range.end - offset).min(CHUNK as u64)).read_to_end(&mut chunk)?;
+            // The tail of a file that grows needs too little to fail a pass.
+            if chunk.len() == CHUNK && !super::has_room(self.handle.file(), CHUNK as u64) {
+                return Err(std::io::ErrorKind::StorageFull.into());
+            }
+            self.handle.file().write_all_at(&chunk, offset)?;
+        }
+        sys::write_back(self.handle.file().as_fd())
+    }
+
     /// A range is also refused if a writer has changed the size of the source, so this clones up to its present end.
     fn clone_rest(&mut self, root: &Root, source: &File) -> Result<bool, Error> {
         let cloned = sys::clone_range(source.as_fd(), self.handle.file().as_fd(), self.current_size, 0);
@@ -145,7 +182,7 @@ impl OpenInode {
         Ok(is_cloned)
     }
 
-    fn resize(&mut self, root: &Root, size: u64) -> Result<(), Error> {
+    pub fn resize(&mut self, root: &Root, size: u64) -> Result<(), Error> {
         if std::mem::replace(&mut self.current_size, size) != size {
             self.handle.file().set_len(size).context("set the size of", root, &self.path)?;
         }
