@@ -57,6 +57,10 @@ pub struct Flags {
     /// Stop all containers of this host, remove their network with its firewall rules, and exit; files stay
     #[arg(long)]
     pub remove: bool,
+    /// Move the volumes to XFS in a file of this size, which restarts all containers, or grow that file; then exit
+    #[arg(long, value_name = "SIZE", conflicts_with_all = ["remove", "validate"])]
+    #[arg(value_parser = |text: &str| parse_size(text).ok_or("expected a size, such as 40G"))]
+    pub volumes_on_xfs: Option<u64>,
     #[command(flatten)]
     settings: Settings,
 }

@@ -18,6 +18,7 @@ mod stacks;
 pub mod swarm;
 mod sys;
 mod systemd;
+mod xfs;
 
 use std::fs::{File, Permissions};
 use std::net::{IpAddr, Ipv4Addr};
@@ -69,7 +70,7 @@ fn log() -> SubscriberBuilder<DefaultFields, Format, LevelFilter, fn() -> std::i
 /// When the daemon cannot start.
 pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
     memory::configure();
-    let (remove, validate) = (flags.remove, flags.validate);
+    let (remove, validate, xfs_size) = (flags.remove, flags.validate, flags.volumes_on_xfs);
     let config = Config::load(flags)?;
     let filter = EnvFilter::try_new(&config.log).with_context(|| format!("--log {}", config.log))?;
     if validate {
@@ -90,12 +91,16 @@ pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
     // Idle threads keep the memory that a burst needed, so end them soon.
     runtime.thread_keep_alive(Duration::from_secs(1));
     let runtime = runtime.enable_all().build()?;
+    if let Some(size) = xfs_size {
+        return runtime.block_on(xfs::run(&config, size)).map(|()| ExitCode::SUCCESS);
+    }
     if remove { runtime.block_on(remove::run(config)) } else { runtime.block_on(serve(config, commit)) }
 }
 
 #[boxed(?Send)]
 async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     let _lock = lock(&config)?;
+    xfs::mount(&config.root)?;
     let early = api::Early::open(&config.api).await?;
     config.notes.iter().for_each(|note| tracing::info!("{note}"));
     config.api.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -28,6 +28,7 @@ pub async fn run(config: Config) -> anyhow::Result<ExitCode> {
     network.layer().clear().await.context("removing the network")?;
     drop(network);
     netd.stop().await.context("stopping the name server (skep net)")?;
+    crate::xfs::unmount(&config.root)?;
     println!("Nothing of skep runs on this host any longer; its files are in {}", config.root.display());
     Ok(ExitCode::SUCCESS)
 }

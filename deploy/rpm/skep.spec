@@ -6,6 +6,7 @@ Summary: One cluster behind one Docker-compatible socket
 License: Apache-2.0
 Requires(post): /usr/sbin/groupadd
 Recommends: ca-certificates, nftables
+Suggests: xfsprogs
 
 %description
 skep runs containers on one host or on many. The docker command line, Compose

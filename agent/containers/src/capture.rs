@@ -27,7 +27,8 @@ pub enum CaptureError {
     #[error("cannot freeze the containers of the volume: {0}")]
     Freeze(String),
     #[error(
-        "a consistent copy needs a pause of {:.1} s, and the limit is {:.1} s: raise the volume's label {MAX_PAUSE_LABEL}",
+        "a consistent copy needs a pause of {:.1} s, and the limit is {:.1} s: raise the volume's label {MAX_PAUSE_LABEL}, \
+         or, if its node has the volumes on ext4, run `skep daemon --volumes-on-xfs SIZE` there",
         needed.as_secs_f32(),
         limit.as_secs_f32()
     )]
@@ -94,6 +95,7 @@ pub fn while_frozen(
     // It continues after the shims have thawed by themselves, to find out how long a pause is needed.
     let done = work();
     let needed = began.elapsed();
+    runner.volumes.record_pause(volumes, needed, limit);
     match runtime.block_on(frozen.thaw()) {
         Ok(()) => Ok(done.map(|()| needed)?),
         Err(_) if needed > limit.mul_f32(0.9) => Err(CaptureError::TooLong { needed: needed.max(limit), limit }),

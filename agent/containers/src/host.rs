@@ -1,9 +1,13 @@
 //! Checks of the host: kernel, storage and memory. `skep doctor` asks for them, and the daemon repeats them for the
 //! findings.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 
-use skep_proto::model::doctor::Check;
+use skep_engine::volumes::{LongPause, Volumes};
+use skep_proto::labels::MAX_PAUSE_LABEL;
+use skep_proto::model::doctor::{Check, Outcome};
 use skep_proto::quantity;
 
 /// The oldest supported kernel: nftables rules for the egress of a device need it.
@@ -74,15 +78,66 @@ fn judge_cgroups(controllers: Option<&str>, is_there: impl Fn(&str) -> bool) -> 
     Check::failed("cgroups", text, advice)
 }
 
-/// Free space below the root directory, and free memory.
-pub fn resources(root: &Path) -> Vec<Check> {
+/// Free space below the root directory and for volumes, free memory, and long pauses of volumes.
+pub fn resources(root: &Path, volumes: &Volumes) -> Vec<Check> {
     let memory = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| judge_memory(&text));
-    storage(root).into_iter().chain(memory).collect()
+    let mut checks = storage(root);
+    for check in volumes_apart(root).iter().flat_map(|dir| storage(dir)) {
+        add_check_of_volumes(&mut checks, check);
+    }
+    let pauses = judge_pauses(&volumes.long_pauses(), || skep_mirror::has_clones(&root.join("volumes")));
+    checks.into_iter().chain(memory).chain(pauses).collect()
 }
 
-/// Whether the disk of the root directory has no room for another container.
+/// Whether the disk of the root directory or that of the volumes has no room for another container.
 pub fn is_disk_full(root: &Path) -> bool {
-    rustix::fs::statvfs(root).is_ok_and(|fs| {
+    is_full(root) || volumes_apart(root).is_some_and(|dir| is_full(&dir))
+}
+
+/// The folder of the volumes, unless it is known to be on the file system of the root directory.
+fn volumes_apart(root: &Path) -> Option<PathBuf> {
+    let dir = root.join("volumes");
+    let is_same = matches!((root.metadata(), dir.metadata()), (Ok(one), Ok(other)) if one.dev() == other.dev());
+    (!is_same).then_some(dir)
+}
+
+/// A node reports one check of a name, so the worse of the two disks decides.
+fn add_check_of_volumes(checks: &mut Vec<Check>, mut check: Check) {
+    if check.outcome != Outcome::Ok {
+        check.advice = "remove volumes and snapshots that are not needed, or give them more room; if they are in the \
+                        file volumes.xfs, `skep daemon --volumes-on-xfs SIZE` on the node grows it"
+            .into();
+    }
+    match checks.iter_mut().find(|known| known.name == check.name) {
+        Some(known) if known.outcome == check.outcome => {
+            known.seen = format!("{}; {}", known.seen, check.seen);
+            if check.outcome != Outcome::Ok {
+                known.advice = format!("{}; {}", known.advice, check.advice);
+            }
+        }
+        Some(known) if known.outcome < check.outcome => *known = check,
+        Some(_) => {}
+        None => checks.push(check),
+    }
+}
+
+fn judge_pauses(pauses: &BTreeMap<String, LongPause>, has_clones: impl FnOnce() -> bool) -> Option<Check> {
+    let (name, pause) = pauses.iter().min_by_key(|(_, pause)| pause.limit.saturating_sub(pause.length))?;
+    let [length, limit] = [pause.length, pause.limit].map(|time| time.as_secs_f32());
+    let seen = format!(
+        "a copy of the volume {name} needed a pause of {length:.1} s, and its backups and standbys fail at {limit:.1} s"
+    );
+    let remedy = if has_clones() {
+        "the volume has many files, or fragmented ones (docs/large-databases.md)"
+    } else {
+        "on this file system the pause grows with the data: run `skep daemon --volumes-on-xfs SIZE` on the node, which \
+         restarts its containers"
+    };
+    Some(Check::warning("pauses", seen, format!("{remedy}; the volume's label {MAX_PAUSE_LABEL} raises the limit")))
+}
+
+fn is_full(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir).is_ok_and(|fs| {
         let (free, whole) = (fs.f_bavail.saturating_mul(fs.f_frsize), fs.f_blocks.saturating_mul(fs.f_frsize));
         free < FULL.1.min(whole / 100 * FULL.0) || (fs.f_files > 0 && fs.f_favail < FULL_INODES)
     })
@@ -148,8 +203,6 @@ fn judge_files(root: &Path, free: u64, whole: u64) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::doctor::Outcome;
-
     use super::*;
 
     #[test]
@@ -184,6 +237,27 @@ mod tests {
         let files = |free, whole| judge_files(Path::new("/x"), free, whole).outcome;
         assert_eq!([files(0, 0), files(50, 100)], [Outcome::Ok; 2]);
         assert_eq!((files(5, 100), files(1, 100)), (Outcome::Warning, Outcome::Failed));
+    }
+
+    #[test]
+    fn the_fuller_of_two_disks_is_reported() {
+        let judged = |root: u64, volumes: u64| {
+            let mut checks = vec![judge_space(Path::new("/x"), root << 30, 100 << 30)];
+            add_check_of_volumes(&mut checks, judge_space(Path::new("/x/volumes"), volumes << 30, 100 << 30));
+            (checks.len(), checks[0].outcome, checks[0].advice.contains("--volumes-on-xfs"))
+        };
+        assert_eq!(judged(40, 40), (1, Outcome::Ok, false));
+        assert_eq!(judged(40, 5), (1, Outcome::Warning, true));
+        assert_eq!(judged(1, 5), (1, Outcome::Failed, false));
+    }
+
+    #[test]
+    fn a_long_pause_names_the_command_only_where_it_helps() {
+        let [length, limit] = [3, 5].map(std::time::Duration::from_secs);
+        let pauses = [("db".to_owned(), LongPause { length, limit, at: skep_proto::model::Timestamp(0) })].into();
+        let names_it = |clones| judge_pauses(&pauses, || clones).unwrap().advice.contains("--volumes-on-xfs");
+        assert_eq!([false, true].map(names_it), [true, false]);
+        assert_eq!(judge_pauses(&BTreeMap::new(), || false), None);
     }
 
     #[test]

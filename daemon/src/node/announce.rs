@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_containers::host;
+use skep_engine::volumes::Volumes;
 use skep_identity::{LiveIdentity, Validity};
 use skep_network::LinkMonitor;
 use skep_proto::model::doctor::Check;
@@ -90,6 +91,7 @@ pub async fn listeners(services: Arc<NodeServices>, describe: watch::Sender<Node
 /// Reports the checks of the host and of the certificate that do not pass.
 pub async fn health(
     root: PathBuf,
+    volumes: Volumes,
     live: LiveIdentity,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
@@ -103,8 +105,9 @@ pub async fn health(
             _ = interval.tick() => {}
             Ok(()) = credentials.changed() => {}
         }
-        let root = root.clone();
-        let checked = skep_io::task::spawn_blocking(move || (host::resources(&root), host::is_disk_full(&root)));
+        let (root, volumes) = (root.clone(), volumes.clone());
+        let checked =
+            skep_io::task::spawn_blocking(move || (host::resources(&root, &volumes), host::is_disk_full(&root)));
         let (resources, disk_full) = checked.await.unwrap_or_default();
         let (flush, validity) = (flushes.check().await, live.current().validity);
         let checks = kernel.iter().cloned().chain(resources).chain([flush, judge_certificate(validity, live.now())]);

@@ -98,7 +98,8 @@ impl Host for NodeServices {
         let Membership { live, session, describe, data_path, inlet, stop } = membership;
         parts.spawn(erase(encryption::run(Arc::clone(&self), live.clone(), session, describe.clone(), stop.clone())));
         parts.spawn(erase(peers::serve(Arc::clone(&self), live.clone(), inlet, stop.clone())));
-        parts.spawn(erase(announce::health(self.config.root.clone(), live, describe.clone(), stop.clone())));
+        let (root, volumes) = (self.config.root.clone(), self.volumes.clone());
+        parts.spawn(erase(announce::health(root, volumes, live, describe.clone(), stop.clone())));
         parts.spawn(erase(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone())));
         parts.spawn(erase(announce::listeners(Arc::clone(&self), describe.clone(), stop.clone())));
         parts.spawn(erase(announce::addresses(self, data_path, describe, stop)));

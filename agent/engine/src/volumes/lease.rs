@@ -26,10 +26,14 @@ struct Lease {
 }
 
 impl Leases {
-    /// A mark that cannot be read counts as present.
+    /// Whether the volume in this directory requires a lease. A mark that cannot be read counts as present.
+    pub fn is_marked(dir: &Path) -> bool {
+        dir.join(MARK).try_exists().unwrap_or(true)
+    }
+
     pub(super) fn read<'a>(root: &Path, names: impl Iterator<Item = &'a String>) -> Self {
         let leases = Self::default();
-        for name in names.filter(|name| root.join(name).join(MARK).try_exists().unwrap_or(true)) {
+        for name in names.filter(|name| Self::is_marked(&root.join(name))) {
             leases.set_required(name, true);
         }
         leases

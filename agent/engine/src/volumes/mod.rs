@@ -21,6 +21,7 @@ mod lease;
 mod mount;
 mod moves;
 mod options;
+mod pauses;
 mod plugged;
 mod plugin;
 #[cfg(test)]
@@ -48,6 +49,8 @@ pub use skep_proto::model::container::ANONYMOUS_VOLUME as ANONYMOUS;
 
 pub use self::copies::Shelf;
 pub use self::lease::Leases;
+pub use self::mount::mount_of;
+pub use self::pauses::LongPause;
 pub use self::snapshots::Draft;
 pub use crate::images::Clock;
 
@@ -147,6 +150,8 @@ struct Inner {
     progress: watch::Sender<BTreeMap<String, MoveProgress>>,
     /// The moments whose data the standby copies have.
     standbys: watch::Sender<BTreeMap<String, Timestamp>>,
+    /// Locked before `volumes`.
+    pauses: Mutex<BTreeMap<String, LongPause>>,
 }
 
 /// The content of `volume.json` and `plugin.json`.
@@ -174,7 +179,7 @@ impl Volumes {
             let plugins = plugin::Places::default();
             let leases = Leases::read(&root, volumes.keys());
             let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
-            let (mounting, moved, progress, standbys) = Default::default();
+            let (mounting, moved, progress, standbys, pauses) = Default::default();
             Ok(Self(Arc::new(Inner {
                 root,
                 clock,
@@ -186,6 +191,7 @@ impl Volumes {
                 moved,
                 progress,
                 standbys,
+                pauses,
             })))
         })
         .await

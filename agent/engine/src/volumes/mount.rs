@@ -61,6 +61,17 @@ pub fn detach(target: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The mount point in a volume's directory, if the volume has options and is mounted. It needs no open `Volumes`.
+///
+/// # Errors
+/// [`VolumeError::Storage`].
+pub fn mount_of(dir: &Path) -> Result<Option<std::path::PathBuf>, VolumeError> {
+    let content = dir.join(super::CONTENT);
+    let is_mounted =
+        super::moves::unless_missing(is_mounted(&content)).map_err(|e| super::storage("read", &content, e))?;
+    Ok((is_mounted == Some(true) && !super::copies::read_metadata(dir)?.options.is_empty()).then_some(content))
+}
+
 /// The kernel resolves no host names, so an address in the options is resolved here, as mount.nfs(8) does.
 fn data_of(spec: &MountSpec) -> io::Result<String> {
     let Some(host) = &spec.address else { return Ok(spec.data.clone()) };
