@@ -10,6 +10,7 @@ use skep_proto::model::node::CLUSTER_PORT;
 
 use super::programs::Sources;
 use super::server::Server;
+use super::xfs::XfsFile;
 use super::{Flags, SSH_LABEL, inspect, on_all, wait_until};
 use crate::client::Client;
 use crate::client::ssh::Destination;
@@ -53,6 +54,9 @@ struct JoinFlags {
     /// UDP port of the tunnels between nodes, if an application needs the usual one [default: 51820]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     wireguard_port: Option<u16>,
+    /// Keep each server's volumes on XFS in a file of this size, such as 40G, for shorter pauses of large databases
+    #[arg(long, value_name = "SIZE")]
+    volumes_on_xfs: Option<XfsFile>,
     #[command(flatten)]
     flags: Flags,
 }
@@ -98,6 +102,7 @@ impl JoinFlags {
             let (firewall, is_new) = (server.facts.get("firewall"), server.node().is_none());
             let steps = [
                 installs(server).then(|| "install skep".to_owned()),
+                self.volumes_on_xfs.and_then(|file| file.step(&server.facts)),
                 (is_new && !firewall.is_empty()).then(|| format!("open {} in {firewall}", self.ports().join(" and "))),
                 Some(if is_new { format!("join as {}", self.advertised(server)) } else { "none".to_owned() }),
             ];
@@ -117,6 +122,9 @@ impl JoinFlags {
             on_all(new, async |server| server.configure("wireguard-port", &port.to_string()).await).await?;
         }
         on_all(installing(), async |server| server.activate().await).await?;
+        if let Some(file) = self.volumes_on_xfs {
+            on_all(&servers, async |server| file.create(server).await).await?;
+        }
         let ports = self.ports();
         let ports = ports.each_ref().map(String::as_str);
         on_all(servers.iter().filter(|server| server.node().is_none()), async |one| one.open_ports(&ports).await)
@@ -156,7 +164,8 @@ impl JoinFlags {
                 format!("port {} is in use, perhaps by Swarm: choose a --port", self.port),
             ),
         ];
-        checks.into_iter().filter(|(fails, _)| *fails).map(|(_, text)| text).collect()
+        let of_xfs = self.volumes_on_xfs.and_then(|file| file.obstacle(&server.facts, !is_new));
+        checks.into_iter().filter(|(fails, _)| *fails).map(|(_, text)| text).chain(of_xfs).collect()
     }
 
     /// Makes the server a node if it is none, and waits until it is ready.

@@ -7,6 +7,7 @@ pub mod join;
 mod programs;
 mod server;
 pub mod upgrade;
+mod xfs;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -34,7 +34,7 @@ pub struct Server {
 pub struct Facts(BTreeMap<String, String>);
 
 impl Facts {
-    fn read(text: &str) -> Self {
+    pub fn read(text: &str) -> Self {
         let pairs = text.lines().filter_map(|line| line.split_once('='));
         Self(pairs.map(|(key, value)| (key.to_owned(), printable(value.trim()).to_string())).collect())
     }

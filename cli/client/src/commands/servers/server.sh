@@ -35,6 +35,9 @@ inspect() {
   echo "missing=$(for name in overlay veth bridge vxlan nf_tables; do has_module $name || printf '%s ' $name; done)"
   if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then echo apparmor=incomplete; fi
   echo "listening=$(cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk '$4 == "0A" { printf "%s ", $2 }')"
+  echo "volumes=$(stat -fc %T /var/lib/skep/volumes /var/lib/skep /var/lib 2>/dev/null | head -n 1)"
+  if has_module xfs && [ -e /dev/loop-control ] && has losetup; then echo xfs=yes; fi
+  if has mkfs.xfs; then echo xfsprogs=installed; elif has apt-get || has dnf || has zypper; then echo xfsprogs=available; fi
   echo "firewall=$(firewall)"
   [ -z "$program" ] || echo "installed=$("$program" --version)"
   echo "programs=$(sum "/proc/$(unit MainPID)/exe") $(sum "$bin/skep-shim")"
@@ -99,6 +102,18 @@ open_ports() {
     firewalld) firewall-cmd --add-port="$port" && firewall-cmd --permanent --add-port="$port" ;;
     esac
   done
+}
+
+install_xfsprogs() {
+  if has apt-get; then
+    set -- env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=120 --no-install-recommends install xfsprogs
+    # A new server may have no lists of packages yet.
+    "$@" || { apt-get -q update && "$@"; }
+  elif has dnf; then
+    dnf -qy install xfsprogs
+  else
+    zypper -qn install xfsprogs
+  fi
 }
 
 skep() { exec "$bin/skep" "$@"; }
