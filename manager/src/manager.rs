@@ -187,20 +187,8 @@ impl Manager {
     }
 
     async fn assemble(config: Config, deps: ManagerDeps, new: Option<NewCluster>) -> Result<Self, ManagerError> {
-        let ManagerDeps {
-            listener,
-            connector,
-            ways,
-            clock,
-            remote,
-            stacks,
-            repositories,
-            acme,
-            way_in,
-            disk,
-            raft,
-            timing,
-        } = deps;
+        let ManagerDeps { listener, connector, ways, clock, remote, stacks, repositories, disk, raft, timing, .. } =
+            deps;
         let workers = raft.workers;
         let runtime = raft_runtime(workers)?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
@@ -281,8 +269,8 @@ impl Manager {
             grants,
             workers,
             dispatcher: Arc::clone(&dispatcher),
-            authority: acme,
-            way_in,
+            authority: deps.acme,
+            way_in: deps.way_in,
         };
         parts.spawn(erase(leader.run(stop.clone())));
         let dispatching = (Arc::clone(&dispatcher), stop.clone());

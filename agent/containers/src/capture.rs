@@ -15,9 +15,6 @@ use skep_runner::Runner;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// A first pass that takes longer is followed by a second one, so that less is left for the pause.
-const LONG_PASS: Duration = Duration::from_millis(500);
-
 #[derive(Debug, thiserror::Error)]
 pub enum CaptureError {
     #[error(transparent)]
@@ -59,7 +56,7 @@ pub fn copy(
     for (name, dir) in volumes {
         copies.push(LocalCopy::open(&runner.volumes.movable(name)?.mountpoint, dir, progress)?);
     }
-    catch_up(&mut copies, progress)?;
+    LocalCopy::catch_up(&mut copies, progress)?;
     if !capture.is_live {
         let names: Vec<String> = volumes.iter().map(|(name, _)| name.clone()).collect();
         while_frozen(runner, &names, capture.max_pause, || {
@@ -67,16 +64,6 @@ pub fn copy(
         })?;
     }
     Ok(copies.into_iter().try_for_each(|copy| copy.close(false, progress))?)
-}
-
-pub fn catch_up(copies: &mut [LocalCopy], progress: &Progress) -> Result<(), skep_mirror::Error> {
-    let mut pass = || copies.iter_mut().try_for_each(|copy| copy.pass(Pass::Live, progress).map(drop));
-    let began = Instant::now();
-    pass()?;
-    if began.elapsed() > LONG_PASS {
-        pass()?;
-    }
-    Ok(())
 }
 
 /// Runs `work` while no container writes to these volumes. Returns the length of the pause.

@@ -137,7 +137,8 @@ pub fn decide(
         targets.remove_configs(std::mem::replace(&mut obsolete, own));
     }
     changes.into_iter().for_each(|(name, object)| targets.push(name, object));
-    let completed = one_offs::restored_one_offs(wanted, &history.revisions);
+    let completed =
+        request.completed.clone().unwrap_or_else(|| one_offs::restored_one_offs(wanted, &history.revisions));
     crate::order::prepare(&mut targets.all, wanted.is_return, &completed);
     let whole = remembered(wanted, &plan, &observed);
     // The same files again succeed only when their release does. Retries share a revision, or they would displace the

@@ -22,8 +22,7 @@ use skep_proto::model::stack::rights::{Right, RightKind as Kind, Rights};
 use skep_proto::model::{
     Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, Node, ServiceSpec, TaskSpec, route,
 };
-use skep_proto::reference::full_image;
-use skep_proto::reference::{Parts, without_digest};
+use skep_proto::reference::{Parts, full_image, without_digest};
 use skep_proto::settings::{self, Setting, mistakes};
 
 use crate::admission::hosts::Hosts;
@@ -138,7 +137,7 @@ impl StackLimit {
             Object::File(kind, content) => scope.file_name(*kind, name).and(scope.own_labels(&content.labels)),
             Object::Service { spec, .. } => scope.service(&spec.0),
             Object::Namespace(_) | Object::NoNamespace {} => Err(format!("the namespace {name}")),
-            Object::Stack(_) => Ok(()),
+            Object::Stack(change) => crate::protection::check_limited(state, stack, change, self.approved.is_some()),
             // A plan removes only objects with the stack's label.
             Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..) => Ok(()),
         };

@@ -55,6 +55,9 @@ pub struct Request {
     /// The names of the [losses](skep_plan::Loss) that the user accepts.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted_losses: BTreeSet<String>,
+    /// Of a restore: the one-offs that had completed when its data was saved.
+    #[serde(skip)]
+    pub completed: Option<BTreeSet<String>>,
 }
 
 impl Request {

@@ -97,9 +97,13 @@ fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
 
 /// For [`Revision::completed_before`]: the one-offs of the last revision that have completed.
 pub fn completed(last: Option<&Revision>, state: &dyn ClusterState) -> Option<BTreeSet<String>> {
-    let specs = specs(&last?.wanted);
+    Some(completed_of(&last?.wanted, state))
+}
+
+pub fn completed_of(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
+    let specs = specs(wanted);
     let names = one_offs(&specs).map(|spec| spec.annotations.name.clone());
-    Some(names.filter(|name| state.service_named(name).is_some_and(|found| has_completed(&found, state))).collect())
+    names.filter(|name| state.service_named(name).is_some_and(|found| has_completed(&found, state))).collect()
 }
 
 /// The one-offs of a rollback that had completed in a revision with the same spec.

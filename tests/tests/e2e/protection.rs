@@ -56,7 +56,7 @@ fn is_whole(lab: &Lab, stack: &str) {
 #[ignore = "needs root"]
 fn a_protected_stack_returns_on_a_new_cluster() {
     let (lab, disk) = (Lab::up(1, 1, &[]), shared_folder());
-    load_busybox(&lab, "m1");
+    load_busybox(&lab);
     assert!(apply(&lab, "").contains("./postgres and uploads will have one copy"));
     for service in ["db", "web"] {
         sees(&lab, &format!("shop_{service}"), &format!("touch /data/{service}"), "");
@@ -83,6 +83,16 @@ fn a_protected_stack_returns_on_a_new_cluster() {
     is_whole(&lab, "copy");
     sees(&lab, "copy_archive", "rm -f /data/archive", "");
     is_whole(&lab, "shop");
+    lab.docker(
+        "m1",
+        "service create -d --name other --stop-signal KILL --mount src=copy_uploads,dst=/data skep/whoami",
+    )
+    .unwrap();
+    lab.wait_for_running("m1", "other", 1);
+    sees(&lab, "copy_web", "touch /data/shared", "");
+    lab.skep("m1", "stack restore shop --as copy --yes").unwrap();
+    sees(&lab, "copy_archive", "ls /data", "archive");
+    sees(&lab, "copy_web", "ls /data", "shared web");
     eventually("the backups continue, but not of the copy", || {
         let stacks = lab.skep("m1", "stack backups --format {{.Stack}}")?;
         ensure!(stacks == "shop\nshop\n", "{stacks}");

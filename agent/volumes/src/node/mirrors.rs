@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use skep_containers::capture::{catch_up, while_frozen};
+use skep_containers::capture::while_frozen;
 use skep_engine::volumes::Shelf;
 use skep_mirror::{LocalCopy, Pass, Progress};
 use skep_proto::chain;
@@ -86,7 +86,7 @@ pub fn capture(
     }
     let runtime = Handle::current();
     loop {
-        progress.check().and_then(|()| catch_up(&mut copies, progress)).map_err(permanent)?;
+        progress.check().and_then(|()| LocalCopy::catch_up(&mut copies, progress)).map_err(permanent)?;
         if runtime.block_on(async { timeout(PASS_INTERVAL, barrier.all_prepared()).await }).is_ok() {
             break;
         }

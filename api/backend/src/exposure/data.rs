@@ -35,6 +35,8 @@ pub enum Place {
     PerNode,
     /// A volume with options, or of a plugin.
     Elsewhere,
+    /// A volume that ends with its task, as in Swarm.
+    Unnamed,
 }
 
 /// The nodes that have each volume: by its records, or else by their reports.
@@ -45,7 +47,7 @@ impl Place {
     pub fn source(&self) -> Option<(&String, NodeId)> {
         match self {
             Self::Volume { name, node } | Self::Folder { name, node, .. } => Some((name, *node)),
-            Self::PerNode | Self::Elsewhere => None,
+            Self::PerNode | Self::Elsewhere | Self::Unnamed => None,
         }
     }
 }
@@ -90,10 +92,22 @@ impl Copies {
             all.extend(places.into_iter().map(|place| Data { name: entry.name.clone(), place }));
         }
         let elsewhere = BTreeSet::from_iter(
-            services.flat_map(ServiceSpec::mounts).filter(|mount| is_elsewhere(mount)).map(|mount| &mount.source),
+            services
+                .clone()
+                .flat_map(ServiceSpec::mounts)
+                .filter(|mount| is_elsewhere(mount))
+                .map(|mount| &mount.source),
         );
         let in_file = |name: &str| name.strip_prefix(&format!("{stack}_")).unwrap_or(name).to_owned();
         all.extend(elsewhere.into_iter().map(|name| Data { name: in_file(name), place: Place::Elsewhere }));
+        for spec in services.filter(|spec| !spec.mode.is_job()) {
+            let name = |mount: &Mount| format!("{}:{}", in_file(&spec.annotations.name), mount.target);
+            all.extend(
+                spec.mounts()
+                    .filter(|mount| is_unnamed(mount))
+                    .map(|mount| Data { name: name(mount), place: Place::Unnamed }),
+            );
+        }
         all
     }
 
@@ -141,4 +155,11 @@ pub fn is_elsewhere(mount: &Mount) -> bool {
         && !mount.source.is_empty()
         && mount.local_volume().or(mount.host_path()).is_none()
         && driver.is_some_and(|driver| driver.options.get("type").is_none_or(|kind| kind != "tmpfs"))
+}
+
+fn is_unnamed(mount: &Mount) -> bool {
+    mount.kind == MountKind::Volume
+        && mount.source.is_empty()
+        && !mount.read_only
+        && mount.volume.as_ref().is_none_or(|options| !options.scratch)
 }

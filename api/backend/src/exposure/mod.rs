@@ -80,6 +80,7 @@ pub enum Obstacle {
     NodePath,
     PerNode,
     Elsewhere,
+    Unnamed,
     /// It fails over apart from the stack's other data.
     Apart,
 }
@@ -142,7 +143,7 @@ impl<'a> Facts<'a> {
         let gathered =
             all.iter().filter_map(|data| self.record(data)).filter(|record| record.gathered_with().is_some());
         let is_apart = BTreeSet::from_iter(gathered.map(|record| record.owner)).len() > 1;
-        let mut data = Vec::from_iter(all.iter().map(|data| self.storage(data, policy.as_ref(), is_apart)));
+        let mut data = Vec::from_iter(all.iter().map(|data| self.storage(data, policy.as_ref(), &points, is_apart)));
         let images = BTreeSet::from_iter(services.iter().flat_map(|spec| spec.task.images()));
         data.extend(images.into_iter().filter_map(|image| self.image(image, points.history.last.as_ref())));
         data.dedup();
@@ -156,18 +157,21 @@ impl<'a> Facts<'a> {
         Some(self.records.get(&ClusterVolume::path(name, node))?)
     }
 
-    fn storage(&self, data: &Data, policy: Option<&Policy>, is_apart: bool) -> Exposed {
+    fn storage(&self, data: &Data, policy: Option<&Policy>, points: &Points, is_apart: bool) -> Exposed {
         let (record, node) = (self.record(data), data.place.source().and_then(|(_, node)| self.state.node(node)));
-        let mut row = self.row(
-            data.name.clone(),
-            node.as_deref(),
-            record.and_then(|record| record.backups.as_ref()?.last.as_ref()),
-        );
+        let history = record.and_then(|record| record.backups.as_ref());
+        // Its own last backup may be the part of a point that has failed.
+        let is_in_point = history.is_some_and(|history| points.sources.contains(&history.lineage));
+        let [own, of_point] = [history, is_in_point.then_some(&points.history)].map(|history| {
+            self.row(data.name.clone(), node.as_deref(), history.and_then(|history| history.last.as_ref()))
+        });
+        let mut row = std::cmp::max_by_key(own, of_point, |row| (row.is_offsite, row.backup));
         row.is_declined =
             policy.is_some_and(|policy| policy.exclude.contains(&data.name)) || record.is_some_and(declines);
         let wants_standby = policy.is_some_and(|policy| policy.protection().standbys > 0);
         let obstacle = match &data.place {
             Place::PerNode => Some(Obstacle::PerNode),
+            Place::Unnamed => Some(Obstacle::Unnamed),
             Place::Elsewhere => {
                 row.if_node_dies = IfNodeDies::Unknown;
                 Some(Obstacle::Elsewhere)
@@ -296,11 +300,12 @@ impl Exposed {
                 format!("{name} is a path of {}, which can have backups but no standby", self.node)
             }
             Obstacle::NodePath => format!(
-                "{name} is a folder of {}, which can have no standby: `skep apply --import {}` makes it a volume",
+                "{name} is a path of {}, which can have no standby: `skep apply --import {}` makes it a volume",
                 self.node,
                 quote(name)
             ),
             Obstacle::PerNode => format!("{name} cannot be protected: each node has its own"),
+            Obstacle::Unnamed => format!("{name} cannot be protected: it has no name, and ends with its task"),
             Obstacle::Elsewhere => {
                 format!("{name} cannot be protected: it has options or a plugin, and no node keeps its data")
             }

@@ -2,17 +2,22 @@
 
 use skep_proto::model::stack::policy::{OPTIONS, Policy};
 
-use crate::decode::{boolean, entries, text, texts, unknown_key};
+use crate::decode::{boolean, entries, nearest, text, texts, unknown_key};
 use crate::problem::Problems;
-use crate::yaml::Node;
+use crate::yaml::{Node, Value};
 
-/// `None` for a list or a mapping without any option: files may have an anchor under this name.
+/// `None` for a list or a mapping with no key like an option: files may have an anchor under this name.
 pub fn read(node: &Node, problems: &mut Problems) -> Option<Policy> {
     let known = Vec::from_iter(OPTIONS.iter().map(|(option, _)| *option).chain(["exclude", "live"]));
     if node.as_text().is_some() {
         return Some(Policy { is_on: boolean(node, "x-protect", problems), ..Policy::default() });
     }
-    known.iter().find_map(|option| node.get(option))?;
+    let Value::Mapping(fields) = &node.value else { return None };
+    if !fields.is_empty()
+        && fields.iter().all(|field| nearest(&field.key, &known).is_none() && !known.contains(&field.key.as_str()))
+    {
+        return None;
+    }
     let mut policy = Policy { is_on: true, ..Policy::default() };
     for entry in entries(node, "x-protect", problems) {
         match (entry.key.as_str(), OPTIONS.iter().find(|(option, _)| *option == entry.key)) {

@@ -112,7 +112,7 @@ fn incomplete(exposure: &Exposure) -> Option<Finding> {
     let lacks = |one: &&Exposed| match one.obstacle {
         Some(Obstacle::Copying | Obstacle::NodePath) => one.has_one_copy(),
         Some(Obstacle::Failed(_)) => one.is_image,
-        Some(Obstacle::NoNode | Obstacle::PerNode | Obstacle::Elsewhere | Obstacle::Apart) => true,
+        Some(Obstacle::NoNode | Obstacle::PerNode | Obstacle::Elsewhere | Obstacle::Unnamed | Obstacle::Apart) => true,
         None => one.has_one_copy() && !one.is_declined && !one.is_image,
     };
     let explain = |one: &Exposed| one.explanation().unwrap_or_else(|| format!("{} has one copy", one.name));

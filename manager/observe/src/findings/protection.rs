@@ -5,6 +5,7 @@ use skep_proto::labels::BACKUP_TARGET_LABEL;
 use skep_proto::model::ClusterVolume;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
+use skep_proto::model::protection::Protection;
 use skep_proto::model::volume::Failover;
 
 use super::about_volume;
@@ -16,7 +17,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         false => [target(overview, record), None, None],
     };
     let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten();
-    paused(overview).into_iter().chain(unrecorded(overview)).chain(of_records).collect()
+    paused(overview).into_iter().chain(unrecorded(overview)).chain(templated(overview)).chain(of_records).collect()
 }
 
 fn paused(overview: &Overview) -> Option<Finding> {
@@ -112,6 +113,24 @@ fn failover(record: &ClusterVolume) -> Option<Finding> {
     })
 }
 
+/// Volumes with labels whose name depends on the node or the task. They get no record.
+fn templated(overview: &Overview) -> impl Iterator<Item = Finding> {
+    let mounts = overview.services.iter().flat_map(|one| one.service.spec.mounts().map(move |mount| (one, mount)));
+    mounts.filter_map(|(service, mount)| {
+        let (name, protection) = (&mount.source, Protection::of(&mount.volume.as_ref()?.labels));
+        let varies = [".Node.", ".Task.ID", ".Task.Name", ".Service.ID", ".Service.Labels"]
+            .iter()
+            .any(|field| name.contains("{{") && name.contains(field));
+        (varies && (protection.standbys > 0 || !protection.schedule.is_empty())).then(|| Finding {
+            outcome: Outcome::Failed,
+            problem: format!("The labels of the volume {name} of {} protect nothing: its name changes", service.name()),
+            advice: vec![Advice::text("Give it a fixed name, or one with {{.Task.Slot}}")],
+            since: service.service.meta.updated_at,
+            ..about_volume(Code::VolumeNameAmbiguous, name, "labels")
+        })
+    })
+}
+
 /// Volumes with labels of their own whose name another node has too. Backups are found by that name.
 fn unrecorded(overview: &Overview) -> impl Iterator<Item = Finding> {
     let labelled = overview
@@ -172,8 +191,9 @@ mod tests {
 
     #[test]
     fn a_failover_and_a_lease_that_needs_one_machine_are_findings() {
-        let failed_over =
-            problems(&[], |record, _| record.failover = Some(Failover { at: Timestamp(1), from: "w1".into(), lost: None }));
+        let failed_over = problems(&[], |record, _| {
+            record.failover = Some(Failover { at: Timestamp(1), from: "w1".into(), lost: None })
+        });
         assert_eq!(failed_over, ["The volume data has failed over from w1, and may lack its last writes"]);
         assert!(problems(&[], |record, _| record.is_leased = true)[0].contains("cannot fail over"));
     }

@@ -224,6 +224,9 @@ mod tests {
         assert_eq!(codes(&world, &record), [Code::StandbyDown]);
         record.standbys.clear();
         record.recovery = Some(Recovery {
+            last_round: None,
+            held_for: None,
+            lost: None,
             group: record.id,
             origin: Some(Origin::default()),
             to: None,

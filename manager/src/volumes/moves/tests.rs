@@ -82,7 +82,7 @@ impl World {
                 description.transfers.clear();
                 for volume in assigned {
                     let stage = match volume.role {
-                        VolumeRole::Own | VolumeRole::Send => continue,
+                        VolumeRole::Own | VolumeRole::Send | VolumeRole::Seal => continue,
                         VolumeRole::Receive if error.is_some() => TransferStage::Failed,
                         VolumeRole::Receive if volume.is_last => TransferStage::Received,
                         VolumeRole::Receive => TransferStage::CaughtUp,

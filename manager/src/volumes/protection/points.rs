@@ -5,7 +5,7 @@ use skep_backend::protection::{PartRestore, PointRun};
 use skep_proto::model::backup::BackupRun;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
-use skep_proto::model::stack::points::folder_name;
+use skep_proto::model::stack::points::{Points, folder_name};
 use skep_proto::model::volume::StackPath;
 use skep_proto::model::{ClusterVolume, Node, NodeId, VolumeId};
 
@@ -159,8 +159,14 @@ pub(super) fn forget_folder(round: &mut Round<'_>, record: &ClusterVolume) -> Op
         .flat_map(|service| service.spec.mounts())
         .filter_map(|mount| mount.host_path());
     let is_at_rest = !record.is_busy() && record.backup_run.is_none() && record.recovery_failure.is_none();
-    (is_at_rest && !paths.any(|mounted| skep_proto::path::clean_absolute(mounted) == *path)).then(|| {
-        round.changed.insert(record.id);
-        round.plan.groups.push(Group::of(Change::delete(record)));
-    })
+    // A restore removes the services for a moment.
+    let points = || round.state.documents().named(&Points::path(stack));
+    let is_restoring =
+        || points().is_some_and(|stored| stored.read::<Points>().is_ok_and(|points| points.is_restoring()));
+    (is_at_rest && !is_restoring() && !paths.any(|mounted| skep_proto::path::clean_absolute(mounted) == *path)).then(
+        || {
+            round.changed.insert(record.id);
+            round.plan.groups.push(Group::of(Change::delete(record)));
+        },
+    )
 }

@@ -204,9 +204,10 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
     if was_promoted && let Some(to) = elsewhere {
         record.standbys.retain(|standby| standby.node != to);
     }
-    let requested = recovery.requested;
+    // The failure of a last round counts no attempt, and is over when its node is back.
+    let (requested, attempts) = (recovery.requested, u32::from(recovery.last_round.is_none()));
     record.recovery_failure =
-        reason.map(|reason| MoveFailure { reason, at: now, to: recovery.to, attempts: 1, requested });
+        reason.map(|reason| MoveFailure { reason, at: now, to: recovery.to, attempts, requested });
     record.interrupted |= recovery.is_last;
     record.epoch = epoch;
 }
@@ -215,7 +216,9 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
 fn forget_failure<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let failure = record.recovery_failure.as_ref()?;
     let is_back = working_owner(round.state, record).is_some();
-    if !(if failure.requested { round.has_reached(failure.at.after(FAILURE_SHOWN)) } else { is_back }) {
+    let has_rebooted =
+        failure.attempts == 0 && working_owner(round.state, record).is_some_and(|owner| !owner.is_shutting_down());
+    if !(if failure.requested { has_rebooted || round.has_reached(failure.at.after(FAILURE_SHOWN)) } else { is_back }) {
         return None;
     }
     // The record was created for a restore under a new name.

@@ -118,7 +118,11 @@ fn choose<'a>(
 fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
     let is_leaving = node.spec.availability == Availability::Drain
         && !node.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL);
-    !is_leaving && group.services().all(|service| filter::suits(node, &service.spec.task))
+    !is_leaving
+        && group.services().all(|service| {
+            filter::suits(node, &service.spec.task)
+                && service.spec.storage.as_ref().is_none_or(|storage| storage.allows(node.id))
+        })
 }
 
 /// Of the nodes with room for the tasks, one with the fewest standbys. A manager that the quorum needs comes last:

@@ -218,7 +218,7 @@ fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy, target: &s
                 run.folders.push((path.clone(), node));
                 (name, node, Some(path))
             }
-            (Place::PerNode | Place::Elsewhere, _) | (_, true) => {
+            (Place::PerNode | Place::Elsewhere | Place::Unnamed, _) | (_, true) => {
                 point.omitted.push(data.name);
                 continue;
             }

@@ -5,7 +5,7 @@
 //! | `keeper` | starts the jobs that are due, and runs them while this manager leads |
 //! | `backup`, `restore`, `garbage` | those jobs |
 //! | `point` | what a recovery point holds |
-//! | `copy`, `placement` | pure: a point under another name, and on other nodes |
+//! | `copy`, `placement`, `guards` | pure: a point under another name, on other nodes, and behind today's guards |
 //! | `images`, `image_files` | second copies and backups of the images that no registry has |
 //!
 //! Standbys are the managers' planner's: it passes the policy on to the stack's volumes.
@@ -13,6 +13,7 @@
 mod backup;
 mod copy;
 mod garbage;
+mod guards;
 mod image_files;
 mod images;
 mod keeper;
@@ -199,6 +200,29 @@ pub(crate) fn note(
     Ok((!names.is_empty()).then(|| {
         format!("{} will have one copy: `skep stack protect {name}` adds a standby and backups", listed(&names, "and"))
     }))
+}
+
+/// A token of the stack must not end its protection, or have its backups expire. A repository may change what a file has
+/// set, but no command or default. The error names what is forbidden.
+pub(crate) fn check_limited(
+    state: &dyn ClusterState,
+    stack: &str,
+    change: &StackChange,
+    is_repository: bool,
+) -> Result<(), String> {
+    let before = state.stack(stack).map_err(|error| error.to_string())?;
+    let after = before.clone().with(change.clone()).protection;
+    let present = before.protection.clone().or(policy(state, None).map_err(|error| error.to_string())?);
+    let is_of_file = before.protection.is_some() && before.protection == before.protection_in_file;
+    let adds_nothing = before.protection.is_none() && after == Some(Policy { is_on: true, ..Policy::default() });
+    match after == before.protection
+        || adds_nothing
+        || present.is_none_or(|policy| !policy.is_on)
+        || (is_repository && is_of_file)
+    {
+        true => Ok(()),
+        false => Err("an x-protect that changes the protection".to_owned()),
+    }
 }
 
 /// Without those of `skep service run`.

@@ -64,15 +64,43 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
     Ok(chosen.into_iter().map(|(record, node)| (record.clone(), node.to_string())).collect())
 }
 
-/// Replicas with a volume each need not share a node.
-fn on_one_node(spec: &ServiceSpec) -> ServiceSpec {
+/// Refuses to stop a running service whose earlier spec no node would take, or not the one with its data.
+pub fn check(point: &Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) -> Result<(), String> {
+    for (name, spec) in &point.wanted.services {
+        let nodes = Vec::from_iter(
+            point.parts.iter().filter(|part| part.is_mounted_by(spec)).filter_map(|part| node_of(part, chosen)),
+        );
+        let place = if nodes.is_empty() { "any node" } else { "the node of its data" };
+        let runs = state.service_named(name).is_some_and(|service| state.task_counts(service.id).running > 0);
+        if (runs || !nodes.is_empty())
+            && let Some(GroupFit::NoNodeFor(_, why) | GroupFit::NotTogether(why)) =
+                state.fit(&[ServiceGroup { services: vec![single(spec)], nodes, preferred: None }]).pop()
+        {
+            return Err(format!(
+                "{name} cannot run on {place} as it is in the backup: {why}; change the node, or restore only the data with --path"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn single(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = ServiceSpec { storage: None, ..spec.clone() };
-    if spec.mounts().any(|mount| mount.source.contains(SLOT))
-        && let ServiceMode::Replicated { replicas } = &mut spec.mode
+    if let ServiceMode::Replicated { replicas: tasks @ 2.. }
+    | ServiceMode::ReplicatedJob { max_concurrent: tasks @ 2.., .. } = &mut spec.mode
     {
-        *replicas = 1;
+        *tasks = 1;
     }
     spec
+}
+
+/// Replicas with a volume each need not share a node.
+fn on_one_node(spec: &ServiceSpec) -> ServiceSpec {
+    if spec.mounts().any(|mount| mount.source.contains(SLOT)) {
+        single(spec)
+    } else {
+        ServiceSpec { storage: None, ..spec.clone() }
+    }
 }
 
 pub fn node_of(part: &Part, chosen: &BTreeMap<String, String>) -> Option<NodeId> {

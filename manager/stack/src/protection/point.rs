@@ -29,6 +29,8 @@ pub struct Point {
     pub revision: u64,
     /// The services as they ran, with their networks and the names of their secrets and configs.
     pub wanted: Wanted,
+    /// The one-offs that do not run again.
+    pub completed: BTreeSet<String>,
     /// Of [`Wanted::files`], also of the external ones.
     pub contents: Vec<FileContent>,
     #[serde(with = "as_json")]
@@ -118,6 +120,7 @@ impl Point {
             all.entry(network.spec.annotations.name.clone()).or_insert_with(|| network.spec.clone());
         }
         wanted.external_networks = point.external_networks.keys().cloned().collect();
+        point.completed = crate::one_offs::completed_of(&wanted, state);
         point.add_files(wanted, state, secret);
         point.stack = Stack { protection: state.policy(stack)?, ..state.stack(stack)? };
         point.followed = state
@@ -204,6 +207,7 @@ impl Point {
             contents: contents.collect(),
             source: format!("recovery point {id:.8}"),
             how: How { force: true, prune: Prune::Labelled },
+            completed: Some(self.completed.clone()),
             credentials: self.credentials.clone(),
             ..Request::default()
         }
@@ -212,11 +216,20 @@ impl Point {
 
 impl Part {
     pub fn is_mounted_by(&self, spec: &ServiceSpec) -> bool {
-        match &self.folder {
-            Some(folder) => {
-                spec.mounts().filter_map(Mount::host_path).any(|path| std::path::Path::new(path).starts_with(folder))
+        self.mounts(spec).next().is_some()
+    }
+
+    pub fn is_written_by(&self, spec: &ServiceSpec) -> bool {
+        self.mounts(spec).any(|mount| !mount.read_only)
+    }
+
+    fn mounts<'a>(&self, spec: &'a ServiceSpec) -> impl Iterator<Item = &'a Mount> {
+        spec.mounts().filter(|mount| match &self.folder {
+            Some(folder) => mount.host_path().is_some_and(|path| std::path::Path::new(path).starts_with(folder)),
+            None => {
+                mount.source == self.record
+                    || Storage::of_mount(spec, mount).is_some_and(|storage| storage.is_in(&self.record))
             }
-            None => Storage::of_service(spec).any(|storage| storage.is_in(&self.record)),
-        }
+        })
     }
 }

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 
 use super::keeper::{Run, is_temporary};
 use super::point::{Part, Point};
-use super::{copy, failed, placement, services};
+use super::{copy, failed, guards, placement, services};
 use crate::observe::{self, is_of};
 use crate::record::Apply;
 use crate::{Request, StackError};
@@ -41,19 +41,29 @@ impl Run {
         } else if point.wanted.name != self.stack {
             notes = copy::rename(&mut point, &self.stack).map_err(failed)?;
         }
-        let nodes = match job.stage {
-            Stage::Preparing => placement::choose(&point, &*state, restore.node_is_off).map_err(failed)?,
-            _ => job.nodes.clone(),
+        let job = if job.stage == Stage::Preparing {
+            decide(job, restore, &point, &*state).map_err(failed)?
+        } else {
+            job.clone()
         };
-        placement::adapt(&mut point, &nodes, &*state);
-        if job.stage <= Stage::Fetching {
-            self.change_job(|job| (job.stage, job.nodes) = (Stage::Fetching, nodes.clone())).await?;
+        if is_whole {
+            notes.extend(guards::keep(&mut point, &job.routes));
+        }
+        placement::adapt(&mut point, &job.nodes, &*state);
+        for Part { name, .. } in point.parts.extract_if(.., |part| job.shared.contains(&part.record)) {
+            notes.push(format!(
+                "{name} stays as it is, because a service outside the stack writes to it: --path restores it"
+            ));
+        }
+        if job.stage == Stage::Fetching {
+            self.change_job(|stored| stored.clone_from(&job)).await?;
             if is_whole {
+                placement::check(&point, &job.nodes, &*state).map_err(failed)?;
                 notes.extend(self.create_externals(&point).await?.into_iter().chain(remarks(&point, &*state)));
                 self.restore_images(&point, &restore.target).await?;
                 self.check(point.request(&restore.point)).await?;
             }
-            self.fetch(&point.parts, restore, &nodes).await?;
+            self.fetch(&point.parts, restore, &job.nodes).await?;
             self.change_job(|job| (job.stage, job.notes) = (Stage::Replacing, notes.clone())).await?;
         }
         if job.stage <= Stage::Replacing {
@@ -244,6 +254,8 @@ impl Run {
         };
         documents::change(&*self.control, (&self.stack, stack::NAME), adopt).await?;
         self.update(|points| {
+            // The backups of the restored stack must not expire those of the time that it has undone.
+            points.history.lineage.clear();
             if points.history.target.is_empty() {
                 points.history.target.clone_from(&restore.target);
             }
@@ -288,6 +300,31 @@ impl Run {
     }
 }
 
+/// Adds to the job what depends on the present services, which the restore removes.
+fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState) -> Result<Job, String> {
+    let (nodes, mut shared) = (placement::choose(point, state, restore.node_is_off)?, BTreeSet::new());
+    for part in &point.parts {
+        let tasks = placement::node_of(part, &nodes).into_iter().flat_map(|node| state.tasks_on(node));
+        let running = tasks
+            .filter(|task| !task.status.state.is_terminal() && !task.is_stopped())
+            .filter_map(|task| state.service(task.service?));
+        let mut users = running.filter(|service| part.is_mounted_by(&service.spec));
+        if restore.paths.is_empty() {
+            shared.extend(
+                users
+                    .any(|user| !is_of(&user.spec.annotations, &point.wanted.name) && part.is_written_by(&user.spec))
+                    .then(|| part.record.clone()),
+            );
+        } else if let (Some(user), Some(_)) = (users.next(), &part.folder) {
+            return Err(format!(
+                "{} is a path of a node, and {} uses it: stop that first",
+                part.name, user.spec.annotations.name
+            ));
+        }
+    }
+    Ok(Job { stage: Stage::Fetching, nodes, routes: guards::present(point, state), shared, ..job.clone() })
+}
+
 /// Leaves only the parts with these names.
 fn select(
     point: &mut Point,
@@ -323,6 +360,12 @@ fn select(
 fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
     let stack = &point.wanted.name;
     let mut notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")));
+    let later = services(state, stack)
+        .into_iter()
+        .filter(|service| !point.wanted.services.contains_key(&service.spec.annotations.name));
+    notes.extend(later.map(|service| {
+        format!("{} is not in the backup, and is removed; its storage stays", service.spec.annotations.name)
+    }));
     if let (Some(url), None) = (&point.followed, state.document(&Follow::path(stack))) {
         notes.push(format!(
             "the stack followed a repository: `skep stack follow {stack} {}` continues that",

@@ -1,4 +1,6 @@
 use skep_backend::state::ClusterState;
+use skep_proto::model::stack::StackChange;
+use skep_proto::model::stack::policy::Policy;
 
 use super::copy;
 use super::point::{Part, Point};
@@ -70,4 +72,31 @@ fn only_a_changed_key_in_the_file_changes_the_policy() {
     assert_eq!(apply("x-protect: {every: 3s}"), Some((true, 3)));
     assert_eq!(apply(""), Some((true, 3)));
     assert_eq!(apply("x-protect: false"), Some((false, 10)));
+}
+
+#[test]
+fn a_guard_that_is_newer_than_the_point_stays_also_under_another_name() {
+    for service in ["  web:", "  site:"] {
+        let mut fake = Fake::default();
+        fake.apply(SHOP);
+        let mut point = point(&fake);
+        fake.apply(&SHOP.replace("port: 80}", "port: 80, allow: 192.0.2.0/24}").replace("  web:", service));
+        let present = super::guards::present(&point, &fake);
+        assert_eq!(super::guards::keep(&mut point, &present).len(), 1);
+        assert_eq!(
+            point.request("").wanted.services["demo_web"].annotations.labels["skep.route.allow"],
+            "192.0.2.0/24"
+        );
+    }
+}
+
+#[test]
+fn a_limited_client_can_turn_protection_on_but_not_change_it() {
+    let (mut fake, change) = (Fake::default(), StackChange { protection: Some(Policy::default()), storage: None });
+    assert_eq!(super::check_limited(&fake, "demo", &change, false), Ok(()));
+    fake.apply(&format!("{SHOP}x-protect: true"));
+    assert_eq!(
+        [false, true].map(|is_repository| super::check_limited(&fake, "demo", &change, is_repository).is_ok()),
+        [false, true]
+    );
 }

@@ -156,7 +156,7 @@ codes! {
     "Volumes and standbys" {
         /// Services of a stack mount one name on different nodes, and do not see each other's files.
         StorageSplit(Volume, HostPath): "warning",
-        /// A volume's own labels protect nothing, because another node has a volume of that name.
+        /// A volume's labels protect nothing, because another node has a volume of that name, or its name changes.
         VolumeNameAmbiguous(Volume): "failed",
         /// A volume that is to have standbys is on a node that was removed from the cluster.
         VolumeNodeRemoved(Volume): "failed; warning during a failover or restore",

@@ -54,6 +54,12 @@ pub struct Job {
     pub stage: Stage,
     /// Of a restore: the id of the node for each part, by the name of its record.
     pub nodes: BTreeMap<String, String>,
+    /// Of a restore: the labels of the guarded routes that services keep, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub routes: BTreeMap<String, Labels>,
+    /// Of a restore: the records of the parts that stay as they are, because other stacks write to them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared: BTreeSet<String>,
     /// For display.
     pub notes: Vec<String>,
     pub error: Option<String>,
@@ -141,6 +147,8 @@ impl Points {
             work,
             stage: Stage::Preparing,
             nodes: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            shared: BTreeSet::new(),
             notes: Vec::new(),
             error: None,
         });

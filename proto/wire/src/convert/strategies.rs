@@ -24,7 +24,7 @@ use skep_proto::model::kube::placement::{PodTerm, Toleration};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::listener::Listener;
 use skep_proto::model::network::{IpamConfig, Subnet};
-use skep_proto::model::node::{ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
+use skep_proto::model::node::{Departure, ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
 use skep_proto::model::pod::*;
 use skep_proto::model::protection::{Capture, Hooks};
 use skep_proto::model::recovery::*;
@@ -41,7 +41,7 @@ use skep_proto::model::status::*;
 use skep_proto::model::task::*;
 use skep_proto::model::transfer::*;
 use skep_proto::model::view::*;
-use skep_proto::model::volume::VolumeLabels;
+use skep_proto::model::volume::{LostSpan, VolumeLabels};
 use skep_proto::model::way_in::{FloatingAddress, RecordSettings};
 use skep_proto::model::*;
 
@@ -308,21 +308,22 @@ structs! {
     StateBackups { target, schedule, keep, history }
     BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target }
     SavedBackup { id, sequence, target, at, size, added }
-    BackupRun { sequence, target, requested, verification, hooks }
+    BackupRun { sequence, target, requested, verification, hooks, moment, stack, live }
     Verification { part, parts }
     RepositoryAccess { target, place, node_index, path, key }
-    BackupOrder { sequence, volumes, verification, hooks, capture }
-    OrderedBackup { name, repository, keep, lineage, labels }
+    BackupOrder { sequence, volumes, verification, hooks, capture, moment }
+    OrderedBackup { name, repository, keep, lineage, labels, folder, is_live }
     ServedFolder { target, path, clients }
     FolderClient { node, repository }
     Standby { node, epoch }
     PrimaryOrder { volumes, standbys, is_leased, max_pause }
     StandbyPeer { peer, epoch }
-    StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted }
+    StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round }
+    LostSpan { from, to }
     StandbyCopy { epoch, age }
-    Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off }
+    Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off, last_round, held_for, lost }
     Origin { volume, target, name }
-    RestoreOrder { name, epoch, origin, repository, is_last }
+    RestoreOrder { name, epoch, origin, repository, is_last, folder }
     VolumeOrders { volumes, primaries, standbys, backups, restores, folders, scheduled }
     AssignedVolume { name, epoch, role, peer, is_last, images }
     TransferPeer { node, index }
@@ -386,7 +387,10 @@ enums! {
     RestartCondition { None, OnFailure, Any }
     MountKind { Bind, Volume, Tmpfs }
     TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done }
-    VolumeRole { Own, Send, Receive, Retire, Discard, SetAside }
+    Departure { Restart, Shutdown }
+    LastRound { Stopping, Sending, Sent }
+    Moment { Preparing, Freezing, Thawing }
+    VolumeRole { Own, Send, Receive, Retire, Discard, SetAside, Seal }
     NodeRole { Worker, Manager }
     Availability { Active, Pause, Drain }
     NodeState { Unknown, Down, Ready, Disconnected }

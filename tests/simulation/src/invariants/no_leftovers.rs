@@ -23,7 +23,10 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     let state = world.state.as_deref().context("there is no cluster")?;
     // An authority's certificate is kept until it ends, and its account for ever.
     let is_kept = |path: &str| {
-        path.contains(STACK) || path.starts_with(Kind::AcmeAccount.resource()) || path.ends_with(".example.com")
+        path.contains(STACK)
+            || path.contains(crate::work::protection::PROTECTED)
+            || path.starts_with(Kind::AcmeAccount.resource())
+            || path.ends_with(".example.com")
     };
     let tables = [
         ("services", state.services().len()),

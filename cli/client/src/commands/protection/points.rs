@@ -55,7 +55,7 @@ pub struct RestoreFlags {
     /// Take the latest backup up to this time, like "2026-03-01 04:00"
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Make a copy under this name, without routes, ports and schedules, and leave the original as it is
+    /// Make a copy without routes, ports and schedules, in place of any stack of this name
     #[arg(long = "as", value_name = "STACK")]
     into: Option<String>,
     /// Restore only this storage, by its name in the file, and keep the release; may be repeated
@@ -89,6 +89,9 @@ pub async fn back_up(BackupFlags { stack, job }: BackupFlags, client: &Client) -
     if job.cancel {
         return cancel(client, &stack).await;
     }
+    if !job.detach && client.get::<Exposure>(&route(&stack)).await?.points.running().is_some() {
+        wait(client, &route(&stack), &stack, |exposure: &Exposure| exposure.points.running().map(activity)).await?;
+    }
     let work = Work::Backup { target: job.target.unwrap_or_default(), is_scheduled: false };
     let ended =
         run(client, &stack, &work, job.detach).await.with_context(|| format!("the backup of {stack} has failed"))?;
@@ -120,6 +123,9 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
     let mut table = Table::new(&["ID", "STACK", "TIME", "REVISION", "SIZE", "ADDED", "LINEAGE"]);
     for backup in &backups {
         let Summary { stack, revision, .. } = Summary::of(backup).unwrap_or_default();
+        let own = Vec::from_iter(
+            backups.iter().filter(|other| other.lineage.rsplit_once('.').is_some_and(|(of, _)| of == stack)).cloned(),
+        );
         table.row([
             format!("{:.8}", backup.id),
             stack,
@@ -127,7 +133,7 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
             revision.to_string(),
             bytes(backup.size),
             bytes(backup.added),
-            lineage(&backups, backup),
+            lineage(&own, backup),
         ]);
     }
     damaged
@@ -257,7 +263,9 @@ async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
 
 async fn until_serving(client: &Client, stack: &str) -> anyhow::Result<()> {
     let all = format!("/skep/stacks/{}/releases", encode(stack));
-    let last = client.get::<Vec<Release>>(&all).await?.pop().context("the stack was removed")?;
+    let last = serde_json::from_slice::<Vec<Release>>(&client.call(Method::GET, &all, None).await?)?
+        .pop()
+        .context("the stack was removed")?;
     let pending = |status: &ReleaseStatus| {
         let waiting = status.services.iter().find(|service| !service.is_ready());
         (status.state.is_open() && !status.is_serving).then(|| {

@@ -7,6 +7,7 @@ use skep_proto::model::stack::policy::{DEFAULT, Policy};
 use skep_proto::model::stack::{NAME, Stack};
 
 use super::*;
+use crate::store::{Change, Group};
 
 /// With `data` on n1 and `files` on n2.
 fn shop(labels: &str) -> World {

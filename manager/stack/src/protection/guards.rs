@@ -1,0 +1,64 @@
+//! A restore brings back no earlier guard of a route, nor the lack of one: who may enter is today's decision. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_backend::state::ClusterState;
+use skep_plan::FileWanted;
+use skep_proto::labels::ROUTE_LABEL;
+use skep_proto::model::{Annotations, FileKind, Labels, ServiceSpec, route};
+
+use super::point::Point;
+use super::services;
+
+/// The labels of the present routes with guards, by the service of the point that gets them: the one that had such
+/// an address, or else the namesake.
+pub fn present(point: &Point, state: &dyn ClusterState) -> BTreeMap<String, Labels> {
+    let mut kept = BTreeMap::new();
+    for service in services(state, &point.wanted.name) {
+        let Annotations { name, labels } = &service.spec.annotations;
+        let guarded =
+            Vec::from_iter(route::of(labels).into_iter().filter(route::Route::has_guard).map(|route| route.address()));
+        let had_one = |spec: &&ServiceSpec| {
+            route::of(&spec.annotations.labels).iter().any(|route| guarded.contains(&route.address()))
+        };
+        let heir = point.wanted.services.values().find(had_one).or(point.wanted.services.get(name));
+        if let Some(heir) = heir
+            && !guarded.is_empty()
+        {
+            kept.insert(
+                heir.annotations.name.clone(),
+                labels.clone().into_iter().filter(|(key, _)| key.starts_with(ROUTE_LABEL)).collect(),
+            );
+        }
+    }
+    kept
+}
+
+/// Returns notes for the user.
+pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (name, spec) in &mut point.wanted.services {
+        let (Some(routes), before) = (present.get(name), spec.annotations.labels.clone()) else { continue };
+        spec.annotations.labels.retain(|key, _| !key.starts_with(ROUTE_LABEL));
+        spec.annotations.labels.extend(routes.clone());
+        notes.extend(
+            (before != spec.annotations.labels)
+                .then(|| format!("{name} keeps its present routes, because they have a guard")),
+        );
+    }
+    // These names have their versions, and must not stand for the content of the backup.
+    for secret in BTreeSet::from_iter(present.values().flat_map(route::secrets)) {
+        let file = FileWanted {
+            kind: FileKind::Secret,
+            key: secret.to_owned(),
+            name: secret.to_owned(),
+            is_named: true,
+            has_content: false,
+        };
+        match point.wanted.files.iter_mut().find(|known| (known.kind, &known.name) == (file.kind, &file.name)) {
+            Some(known) => *known = file,
+            None => point.wanted.files.push(file),
+        }
+    }
+    notes
+}
