@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};
 use super::{Control, nodes};
-use crate::placement::departure;
+use crate::orchestrator::departure;
 use crate::store::{Change, Group, State};
 use crate::volumes::moves::request::MoveError;
 use crate::volumes::protection::last_round;

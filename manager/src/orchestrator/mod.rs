@@ -4,6 +4,7 @@
 //! as a slot of a global service. The number of slots, and how fast an update proceeds, is decided over all slots
 //! (`replicated`, `global`, [`job`], `update`).
 
+pub(crate) mod departure;
 pub mod dependency;
 mod global;
 pub mod in_place;

@@ -14,7 +14,6 @@
 pub(crate) mod affinity;
 pub(crate) mod budget;
 pub(crate) mod columns;
-pub(crate) mod departure;
 pub mod eviction;
 pub mod filter;
 pub mod groups;

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use skep_backend::protection::Repositories;
 use skep_identity::Dialer;
 use skep_manager::rpc::Listener;
 use skep_network::config::PEERS_PORT;

@@ -3,7 +3,7 @@
 use skep_proto::model::node::Departure;
 
 use super::*;
-use crate::placement::departure;
+use crate::orchestrator::departure;
 
 impl World {
     fn shuts_down(&mut self, node: &str) {

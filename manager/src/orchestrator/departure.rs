@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::{Node, NodeState, Service, ServiceMode, TaskState};
 
-use super::{eviction, mounts};
+use super::in_place;
+use crate::placement::{eviction, mounts};
 use crate::store::{State, TaskRow};
 
 /// Whether a task is replaced before its node stops. The others follow their volumes, or are replaced afterwards.
@@ -22,7 +23,7 @@ pub(crate) fn is_handed_over(state: &State, handle: u32, row: &TaskRow) -> bool 
         .is_some_and(|node| node.is_shutting_down() && node.state == NodeState::Ready)
         && row.is_running()
         && !row.is_step()
-        && !crate::orchestrator::in_place::has_no_process(state, handle)
+        && !in_place::has_no_process(state, handle)
         && row.service.and_then(|service| state.services().lookup(service)).is_some_and(|service| can_move(service))
 }
 
