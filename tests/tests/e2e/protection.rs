@@ -66,8 +66,11 @@ fn a_protected_stack_returns_on_a_new_cluster() {
 
     apply(&lab, "--profile later");
     sees(&lab, "shop_archive", "touch /data/archive", "");
-    let target = format!("backup-target add disk node://m1{}", disk.path().display());
-    fs::write(disk.path().join("password"), lab.skep("m1", &target).unwrap()).unwrap();
+    // A backup on the node of the path would be no second copy of it.
+    let node = lab.docker("m1", "service ps --format {{.Node}} shop_archive").unwrap();
+    let other = if node.starts_with("m1") { "w1" } else { "m1" };
+    let target = |node: &str| format!("backup-target add disk node://{node}{}", disk.path().display());
+    fs::write(disk.path().join("password"), lab.skep("m1", &target(other)).unwrap()).unwrap();
     assert!(lab.skep("m1", "stack protect shop").unwrap().contains("The last backup is"));
     assert_eq!(lab.skep("m1", "cluster backups --format {{.ID}}").unwrap().lines().count(), 1);
     sees(&lab, "shop_db", "rm -f /data/db", "");
@@ -76,7 +79,7 @@ fn a_protected_stack_returns_on_a_new_cluster() {
     drop(lab);
 
     let lab = Lab::up(1, 0, &[]);
-    lab.skep("m1", &format!("{target} --password-file {}/password", disk.path().display())).unwrap();
+    lab.skep("m1", &format!("{} --password-file {}/password", target("m1"), disk.path().display())).unwrap();
     lab.skep("m1", "stack restore shop").unwrap();
     is_whole(&lab, "shop");
     lab.skep("m1", "stack restore shop --as copy").unwrap();

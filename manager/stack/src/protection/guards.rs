@@ -5,15 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_backend::state::ClusterState;
 use skep_plan::FileWanted;
 use skep_proto::labels::ROUTE_LABEL;
+use skep_proto::model::document::Kind;
+use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::{Annotations, FileKind, Labels, ServiceSpec, route};
 
 use super::point::Point;
 use super::services;
 
 /// The labels of the present routes with guards, by the service of the point that gets them: the one that had such
-/// an address, or else the namesake.
-pub fn present(point: &Point, state: &dyn ClusterState) -> BTreeMap<String, Labels> {
+/// an address, or else the namesake. A service that would serve a closed path without a guard gets no route.
+pub fn present(point: &Point, state: &dyn ClusterState) -> Result<BTreeMap<String, Labels>, String> {
     let mut kept = BTreeMap::new();
+    for document in state.documents(&Kind::ClosedRoute.prefix()) {
+        let closed = document.read::<ClosedRoute>().map_err(|error| error.to_string())?.address.to_string();
+        for (name, spec) in &point.wanted.services {
+            if route::of(&spec.annotations.labels).iter().any(|route| route.address() == closed && !route.has_guard()) {
+                kept.insert(name.clone(), Labels::new());
+            }
+        }
+    }
     for service in services(state, &point.wanted.name) {
         let Annotations { name, labels } = &service.spec.annotations;
         let guarded =
@@ -31,7 +41,7 @@ pub fn present(point: &Point, state: &dyn ClusterState) -> BTreeMap<String, Labe
             );
         }
     }
-    kept
+    Ok(kept)
 }
 
 /// Returns notes for the user.
@@ -41,10 +51,11 @@ pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String
         let (Some(routes), before) = (present.get(name), spec.annotations.labels.clone()) else { continue };
         spec.annotations.labels.retain(|key, _| !key.starts_with(ROUTE_LABEL));
         spec.annotations.labels.extend(routes.clone());
-        notes.extend(
-            (before != spec.annotations.labels)
-                .then(|| format!("{name} keeps its present routes, because they have a guard")),
-        );
+        if routes.is_empty() {
+            notes.push(format!("{name} has no route until the next apply, because the backup lacks its later guard"));
+        } else if before != spec.annotations.labels {
+            notes.push(format!("{name} keeps its present routes, because they have a guard"));
+        }
     }
     // These names have their versions, and must not stand for the content of the backup.
     for secret in BTreeSet::from_iter(present.values().flat_map(route::secrets)) {

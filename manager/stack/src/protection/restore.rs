@@ -322,7 +322,7 @@ fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState)
             ));
         }
     }
-    Ok(Job { stage: Stage::Fetching, nodes, routes: guards::present(point, state), shared, ..job.clone() })
+    Ok(Job { stage: Stage::Fetching, nodes, routes: guards::present(point, state)?, shared, ..job.clone() })
 }
 
 /// Leaves only the parts with these names.

@@ -1,4 +1,6 @@
 use skep_backend::state::ClusterState;
+use skep_proto::model::document::{Document, Kind, Stored};
+use skep_proto::model::route::{self, closed::ClosedRoute};
 use skep_proto::model::stack::StackChange;
 use skep_proto::model::stack::policy::Policy;
 
@@ -81,12 +83,30 @@ fn a_guard_that_is_newer_than_the_point_stays_also_under_another_name() {
         fake.apply(SHOP);
         let mut point = point(&fake);
         fake.apply(&SHOP.replace("port: 80}", "port: 80, allow: 192.0.2.0/24}").replace("  web:", service));
-        let present = super::guards::present(&point, &fake);
+        let present = super::guards::present(&point, &fake).unwrap();
         assert_eq!(super::guards::keep(&mut point, &present).len(), 1);
         assert_eq!(
             point.request("").wanted.services["demo_web"].annotations.labels["skep.route.allow"],
             "192.0.2.0/24"
         );
+    }
+}
+
+#[test]
+fn a_closed_path_returns_only_with_a_guard() {
+    for (guard, served) in [("", 0), (", allow: 192.0.2.0/24", 1)] {
+        let routes = |point: &Point| route::of(&point.wanted.services["demo_web"].annotations.labels);
+        let mut fake = Fake::default();
+        fake.apply(&SHOP.replace("port: 80}", &format!("port: 80{guard}}}")));
+        let mut point = point(&fake);
+        let closed =
+            ClosedRoute { address: routes(&point).remove(0).into(), service: "demo_web".into(), stack: "demo".into() };
+        let (path, any) = (Kind::ClosedRoute.path("", "one"), fake.documents.pop_first().unwrap().1);
+        fake.documents.insert(path.clone(), Document { path, content: closed.content(), ..(*any).clone() }.into());
+        fake.services.clear();
+        let present = super::guards::present(&point, &fake).unwrap();
+        super::guards::keep(&mut point, &present);
+        assert_eq!(routes(&point).len(), served);
     }
 }
 
