@@ -129,7 +129,9 @@ fn volumes(machine: &Machine, node: &Node, state: &Observed) -> anyhow::Result<(
     let (name, mut reports) = (&machine.name, node.description.transfers.clone());
     for record in state.volumes().values() {
         let Some(standby) = record.standbys.iter().find(|standby| standby.node == node.id) else { continue };
-        let stage = node.description.transfer(record.name(), standby.epoch).map(|report| report.stage);
+        // Volumes that are copied together have one report.
+        let report = node.description.transfers.iter().find(|report| report.epoch == standby.epoch);
+        let stage = report.map(|report| report.stage);
         let has_owner =
             state.nodes().get(record.owner).is_some_and(|owner| owner.description.has_volume(record.name()));
         ensure!(!has_owner || stage == Some(TransferStage::CaughtUp), "the standby on {name} is {stage:?}");
