@@ -14,7 +14,8 @@ pub struct Config {
     /// The cluster's id. Logs, snapshots and calls of other clusters are refused.
     pub cluster: [u8; 16],
     pub segments: SegmentSizes,
-    /// Bytes of log after which a snapshot is written, or the size of the last snapshot if that is larger.
+    /// Bytes of log after which a snapshot is written, or the size of the last snapshot if that is larger. All of
+    /// the log is in memory.
     pub snapshot_after_bytes: u64,
     /// Most bytes of entries that are kept although a snapshot contains them, so that a follower that was away for a
     /// while can catch up from the log. Behind a small snapshot fewer are kept.
@@ -31,7 +32,7 @@ impl Config {
             id,
             cluster,
             segments: SegmentSizes::default(),
-            snapshot_after_bytes: 64 << 20,
+            snapshot_after_bytes: 4 << 20,
             keep_log_bytes: 64 << 20,
             keep_log_entries: 10_000,
             workers: Workers::Threads,

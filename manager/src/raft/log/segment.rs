@@ -28,7 +28,7 @@ pub struct SegmentSizes {
 
 impl Default for SegmentSizes {
     fn default() -> Self {
-        Self { first: 4 << 20, largest: 64 << 20 }
+        Self { first: 4 << 20, largest: 16 << 20 }
     }
 }
 
