@@ -28,6 +28,7 @@ mod node;
 mod pace;
 pub mod proposer;
 pub mod quorum;
+mod rivalry;
 pub mod seal;
 mod snapshot;
 mod timers;

@@ -85,11 +85,11 @@ impl Pace {
             .max(self.heartbeat() + 2 * self.slowest(now))
     }
 
-    /// How long the votes of an election may take. It doubles with each one that elects nobody, since the others' disks
-    /// may be slower than this member knows.
-    pub fn ballot(&self, now: Instant) -> Duration {
+    /// How long the votes of an election may take, if this member's took `flush`. It doubles with each one that elects
+    /// nobody, since the others' disks may be slower. The pauses of a former leader say nothing about it.
+    fn ballot(&self, flush: Duration) -> Duration {
         let (least, most) = BALLOT;
-        (least.max(2 * self.slowest(now)) * (1 << self.ballots.min(8))).min(most)
+        (least.max(2 * flush.min(LONGEST_DELAY)) * (1 << self.ballots.min(8))).min(most)
     }
 
     /// The pause between two rounds of pre-votes, which disturb nobody.
@@ -137,7 +137,7 @@ impl Pace {
     pub fn vote_stored(&mut self, has_won: bool, took: Duration, now: Instant) {
         self.is_storing_vote = false;
         self.record(took.min(LONGEST_DELAY), now);
-        self.calm = (now, if has_won { self.patience(now) } else { self.ballot(now) });
+        self.calm = (now, if has_won { self.patience(now) } else { self.ballot(took) });
         self.ballots = if has_won { 0 } else { self.ballots.saturating_add(1) };
     }
 
@@ -202,5 +202,14 @@ mod tests {
         assert_eq!([times(1, 10), times(2, 50), times(1, 3)], [(100, 1000), (200, 5000), (100, 1000)]);
         assert_eq!(times(u32::MAX, 10), (500, 1500));
         assert_eq!(times(1, u32::MAX), (100, 60_000));
+    }
+
+    #[test]
+    fn a_split_vote_is_repeated_soon_although_the_last_leader_had_paused() {
+        let now = Instant::now();
+        let mut pace = Pace::new(now);
+        pace.survived(ms(4000), now);
+        pace.vote_stored(false, ms(5), now);
+        assert_eq!(pace.calm_until(now, 0.0) - now, ms(300));
     }
 }

@@ -84,7 +84,7 @@ impl Timers {
             return Ok(due.min(now + retry));
         }
         self.luck = draw_luck();
-        self.next_campaign = now + retry.mul_f64(1.0 + self.luck);
+        self.next_campaign = now + retry.max(self.shared.links.rivalry().pause()).mul_f64(1.0 + self.luck);
         // With a pre-vote, so that a member that was cut off does not disturb a working leader (raft dissertation,
         // section 9.6).
         self.shared.raft.trigger().elect(true).await?;

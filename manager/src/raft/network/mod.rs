@@ -8,7 +8,7 @@ mod wire;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use skep_wire::raft::raft_client::RaftClient;
@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
+use super::rivalry::Rivalry;
 use super::types::{Peer, RaftId};
 
 pub(crate) use client::Network;
@@ -74,12 +75,17 @@ pub(crate) struct Links {
     /// When each member last answered any call.
     answered: Arc<Mutex<HashMap<RaftId, Instant>>>,
     is_muted: Arc<AtomicBool>,
+    rivalry: Arc<Mutex<Rivalry>>,
 }
 
 impl Links {
     pub(crate) fn new(from: RaftId, cluster: [u8; 16], connector: Arc<dyn Connector>) -> Self {
-        let (open, moved, answered, is_muted) = Default::default();
-        Self { from, cluster: hex::encode(cluster).into(), connector, open, moved, answered, is_muted }
+        let (open, moved, answered, is_muted, rivalry) = Default::default();
+        Self { from, cluster: hex::encode(cluster).into(), connector, open, moved, answered, is_muted, rivalry }
+    }
+
+    pub(super) fn rivalry(&self) -> MutexGuard<'_, Rivalry> {
+        self.rivalry.lock().expect("no one panics while holding the rivalry")
     }
 
     fn record_answer(&self, id: RaftId) {

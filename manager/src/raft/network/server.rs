@@ -90,7 +90,7 @@ impl raft_server::Raft for Service {
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        self.check(&request)?;
+        let rival = self.check(&request)?;
         if self.shared.is_calm() {
             return Ok(Response::new(wire::answer_out(&VoteResponse::new(self.shared.vote(), None, false))));
         }
@@ -100,6 +100,9 @@ impl raft_server::Raft for Service {
             .pre_vote(wire::ask_in(request.into_inner(), self.shared.vote())?)
             .await
             .map_err(stopped)?;
+        if answer.vote_granted {
+            self.shared.links.rivalry().granted(self.shared.id, rival);
+        }
         Ok(Response::new(wire::answer_out(&answer)))
     }
 
