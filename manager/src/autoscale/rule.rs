@@ -17,11 +17,14 @@ const TOLERANCE: f64 = 0.1;
 const WARM_UP: Duration = Duration::from_secs(10);
 /// A service grows at most tenfold in this time.
 const GROWTH: Duration = Duration::from_secs(15);
+/// A planner that has not run for this long was paused, and has not received the reports of that time yet.
+const ABSENCE: Duration = Duration::from_secs(5);
 
 /// What the planner remembers of a service. A new leader begins again, and so waits before it scales down.
 #[derive(Debug)]
 pub struct History {
     began: Timestamp,
+    last_look: Timestamp,
     /// The greatest need since each time, so the needs descend.
     needs: VecDeque<(Timestamp, u64)>,
     /// The number of tasks before it last grew.
@@ -33,7 +36,7 @@ type Need = (u64, String);
 
 impl History {
     pub fn new(replicas: u64, now: Timestamp) -> Self {
-        Self { began: now, needs: [(now, replicas)].into(), base: (now, replicas) }
+        Self { began: now, last_look: now, needs: [(now, replicas)].into(), base: (now, replicas) }
     }
 
     /// Records a need, and returns the greatest one of the window.
@@ -51,6 +54,9 @@ pub fn decide(input: &Input<'_>, wanted: &Autoscale, replicas: u64, history: &mu
     if replicas == 0 && wanted.min == 0 {
         *history = History::new(1, now);
         return active_since(measured.last_request).then(|| (1, "a request has arrived".into()));
+    }
+    if now.since(std::mem::replace(&mut history.last_look, now)) > ABSENCE {
+        *history = History::new(replicas, now);
     }
     if !(wanted.min..=wanted.max).contains(&replicas) {
         return Some((

@@ -281,3 +281,11 @@ fn chance_alone_rarely_rolls_back() {
         assert!(count <= 3, "{count} of 100 at {share}");
     }
 }
+
+#[test]
+fn a_leader_does_not_take_its_own_pause_for_idleness() {
+    let mut site = Site::new(1, "autoscale.min=0 autoscale.max=3 autoscale.idle=60s");
+    site.world.pass(Duration::from_secs(100));
+    assert_eq!(site.run(50, |_| {}), [1]);
+    assert_eq!(site.run(20, |_| {}), [1, 0]);
+}
