@@ -59,13 +59,21 @@ impl DnsProvider {
 }
 
 impl TsigKey {
-    /// Reads the format of `nsupdate -y`.
+    /// Reads the format of `nsupdate -y`, or the file that `tsig-keygen` writes.
     ///
     /// # Errors
     /// A text that says what it may be.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let key = || {
-            let [algorithm, name, secret] = text.trim().splitn(3, ':').collect::<Vec<_>>()[..] else { return None };
+            let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+            let words = lines.flat_map(|line| line.split([':', ' ', '\t', '"', '{', '}', ';']));
+            let ([algorithm, name, secret]
+            | ["key", name, "algorithm", algorithm, "secret", secret]
+            | ["key", name, "secret", secret, "algorithm", algorithm]) =
+                Vec::from_iter(words.filter(|word| !word.is_empty()))[..]
+            else {
+                return None;
+            };
             let algorithm = match algorithm {
                 "hmac-sha256" => TsigAlgorithm::Sha256,
                 "hmac-sha384" => TsigAlgorithm::Sha384,
@@ -76,7 +84,7 @@ impl TsigKey {
             let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
             is_name(&name).then_some(Self { algorithm, name, secret })
         };
-        key().ok_or("RFC 2136 needs a secret like hmac-sha256:NAME:BASE64, with hmac-sha256, -sha384 or -sha512")
+        key().ok_or("RFC 2136 needs a file of tsig-keygen or hmac-sha256:NAME:BASE64, with SHA-256, -384 or -512")
     }
 }
 
@@ -99,6 +107,8 @@ mod tests {
         }
         let key = TsigKey::parse("hmac-sha512:Acme.:YWJj\n").unwrap();
         assert_eq!((key.algorithm, &*key.name, &*key.secret), (TsigAlgorithm::Sha512, "acme", &b"abc"[..]));
+        let key = TsigKey::parse("key \"acme\" {\n\talgorithm hmac-sha256;\n\tsecret \"YWJj\";\n};\n").unwrap();
+        assert_eq!((key.algorithm, &*key.name, &*key.secret), (TsigAlgorithm::Sha256, "acme", &b"abc"[..]));
         for text in ["", "acme:YWJj", "hmac-md5:acme:YWJj", "hmac-sha256:acme:", "hmac-sha256::YWJj"] {
             assert!(TsigKey::parse(text).is_err(), "{text}");
         }

@@ -1,15 +1,16 @@
 //! What the gateway answers itself once it has found a request's rule: refusals, redirects and preflights.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use hyper::http::request::Parts;
-use skep_proto::model::route::{Route, Tls};
+use skep_proto::model::route::{Route, Tls, path};
 
 use super::Selection;
 use super::filters::cors;
 use super::local_response::LocalResponse;
 use crate::Gateway;
-use crate::table::Table;
+use crate::table::{Rule, Table};
 
 /// The checks that need no waiting. Passwords and authentication services are asked after them.
 pub fn check(gateway: &Gateway, table: &Table, selection: &Selection, head: &Parts) -> Result<(), LocalResponse> {
@@ -21,12 +22,19 @@ pub fn check(gateway: &Gateway, table: &Table, selection: &Selection, head: &Par
     if !rule.routes().all(|route| route.allow.is_empty() || allows(route)) {
         return Err(LocalResponse::Forbidden);
     }
-    if let Some(route) = rule.routes().find(|route| route.filters.as_ref().is_some_and(|own| !own.rates.is_empty())) {
-        gateway.limiter.admit(route, origin.address, Instant::now()).map_err(LocalResponse::Limited)?;
+    for rule in [Some(rule), other_case(table, selection, head)].into_iter().flatten() {
+        if let Some(route) = rule.routes().find(|route| route.filters.as_ref().is_some_and(|own| !own.rates.is_empty()))
+        {
+            gateway.limiter.admit(route, origin.address, Instant::now()).map_err(LocalResponse::Limited)?;
+        }
     }
     let route = &rule.first().route;
     let (filters, target) = (route.filters.as_deref(), head.uri.path_and_query().map_or("/", |target| target.as_str()));
-    if !route.redirect_to.is_empty() {
+    let needs_https = !origin.is_https && rule.routes().any(|route| route.redirects_http && route.tls != Tls::None);
+    // A browser learns HSTS only over HTTPS, from the host itself.
+    let is_https_first =
+        needs_https && filters.is_some_and(|own| own.hsts.is_some()) && table.certificate(Some(host)).is_some();
+    if !route.redirect_to.is_empty() && !is_https_first {
         let url = match filters.and_then(|filters| filters.redirect_url.as_ref()) {
             Some(template) => template.expand(&selection.address(head).variables()),
             None => {
@@ -37,7 +45,7 @@ pub fn check(gateway: &Gateway, table: &Table, selection: &Selection, head: &Par
         };
         return Err(LocalResponse::Redirect(filters.map_or(308, |filters| filters.redirect_status), url));
     }
-    if !origin.is_https && rule.routes().any(|route| route.redirects_http && route.tls != Tls::None) {
+    if needs_https {
         let port = Some(table.settings.https_port).filter(|port| *port != 443).map(|port| format!(":{port}"));
         match table.certificate(Some(host)) {
             Some(_) => {
@@ -61,4 +69,11 @@ pub fn check(gateway: &Gateway, table: &Table, selection: &Selection, head: &Par
         Some(template) => Err(LocalResponse::Redirect(302, template.expand(&selection.address(head).variables()))),
         None => Ok(()),
     }
+}
+
+/// The rule of the path in lower case, if that is another one: many servers take `/LOGIN` for `/login`.
+fn other_case<'a>(table: &'a Table, selection: &Selection, head: &Parts) -> Option<&'a Arc<Rule>> {
+    let path = path::normalised(head.uri.path()).filter(|path| path.bytes().any(|byte| byte.is_ascii_uppercase()))?;
+    let lower = path::lenient(&path).as_deref().unwrap_or(&path).to_ascii_lowercase();
+    table.rule(&selection.host, &lower).filter(|other| !Arc::ptr_eq(other, &selection.rule))
 }

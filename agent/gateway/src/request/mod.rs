@@ -63,7 +63,7 @@ pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Respons
         (selection, verdict)
     };
     let filters = selection.rule.first().route.filters.as_ref();
-    let filters = filters.map(|filters| Box::new(ResponseFilters::new(filters, &head, selection.origin.is_https)));
+    let filters = filters.map(|filters| Box::new(ResponseFilters::new(filters, &selection, &mut head)));
     let mut response = match verdict {
         Ok(()) => pass_on(client, &selection, head, body, exchange).await,
         Err(own) => own.into_response(exchange),
@@ -109,11 +109,11 @@ async fn pass_on(
     let (target, mark) = headers::sticky(rule, &head.headers).unwrap_or_else(|| (rule.draw(), None));
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| target.route.protocol != TaskProtocol::H2c);
     let upgrade = upgrade.filter(|_| headers::may_upgrade(&head.headers));
+    let own = first.route.filters.as_ref().map_or(&[][..], |own| &own.request_headers);
+    let expanded = filters::expand(own, selection, &head);
     headers::to_task(&mut head, client, origin, &first.route, target.route.protocol, upgrade.is_some());
     admission.identify(rule, &mut head.headers);
-    if let Some(own) = &first.route.filters {
-        filters::set_headers(&own.request_headers, &mut head.headers);
-    }
+    filters::set_headers(expanded.as_deref().unwrap_or(own), &mut head.headers);
     // Without this header hyper's client drops the body of a GET whose length is unknown.
     if !body.is_end_stream() && body.size_hint().exact().is_none() && target.route.protocol != TaskProtocol::H2c {
         head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -196,6 +196,10 @@ fn select(
             && read.bytes().any(|byte| byte.is_ascii_uppercase())
             && is_guarded(&read.to_ascii_lowercase()))
     {
+        return Err(LocalResponse::Invalid);
+    }
+    // An authentication service has rules for paths too, which the gateway does not know.
+    if path::hides_parent(&path) && rule.routes().any(|route| route.forward_auth().is_some()) {
         return Err(LocalResponse::Invalid);
     }
     if let Cow::Owned(path) = path {

@@ -126,7 +126,7 @@ async fn only_text_that_may_be_transformed_is_compressed() {
     for coding in ["gzip", "zstd"] {
         let (head, body) = fetch(&node, "/", coding).await.into_parts();
         let found = ["content-encoding", "vary", "etag"].map(|name| head.headers[name].to_str().unwrap());
-        assert_eq!(found, [coding, "Accept-Encoding", "W/\"1\""]);
+        assert_eq!(found, [coding, "Accept-Encoding", &format!("\"1-skep-{coding}\"")]);
         let (body, mut plain) = (body.collect().await.unwrap().to_bytes(), Vec::new());
         match coding {
             "gzip" => drop(flate2::read::GzDecoder::new(&*body).read_to_end(&mut plain).unwrap()),
@@ -162,4 +162,66 @@ async fn a_streamed_page_is_not_held_back_and_a_broken_one_stays_broken() {
     }
     task.abort();
     assert!(body.collect().await.is_err());
+}
+
+/// RFC 9110 sections 13.1.1 and 15.4.5.
+#[tokio::test]
+async fn the_tag_of_a_compressed_response_is_the_tasks_own_in_conditions() {
+    let mut node = Node::new();
+    node.route(1, "http://a", "compress=true");
+    let strict = async |request: Request<Incoming>| {
+        let is_current = |name| request.headers().get(name).map(|tag| tag == "\"1\"");
+        let status = match (is_current("if-match"), is_current("if-none-match")) {
+            (Some(false), _) => 412,
+            (_, Some(true)) => 304,
+            _ => 200,
+        };
+        Ok(Response::builder().status(status).header("etag", "\"1\"").body(Full::from("")).unwrap())
+    };
+    node.start_with(1, 1, strict).await;
+    node.apply().await;
+    assert_eq!(status(&node.get("a", "/", "If-Match: \"1-skep-gzip\"\r\n").await), 200);
+    assert_eq!(status(&node.get("a", "/", "If-Match: \"0-skep-gzip\"\r\n").await), 412);
+    let cached = node.get("a", "/", "If-None-Match: \"1-skep-zstd\"\r\n").await;
+    assert_eq!((status(&cached), header(&cached, "etag")), (304, vec!["\"1-skep-zstd\""]));
+}
+
+#[tokio::test]
+async fn headers_have_the_variables_of_their_request() {
+    let mut node = Node::new();
+    node.serve(
+        1,
+        "http://a/b",
+        "strip-path=true request-headers=X-From:$remote_addr$request_uri response-headers=Link:$host",
+    )
+    .await;
+    let answer = node.get("a", "/b/c?d", "").await;
+    assert_has(&answer, "> x-from: 127.0.0.1/b/c?d\n");
+    assert_eq!(header(&answer, "link"), ["a"]);
+}
+
+/// Fetch standard, "HTTP responses": with credentials `*` is no wildcard.
+#[tokio::test]
+async fn cors_names_what_a_wildcard_allows_and_always_varies_by_origin() {
+    let mut node = Node::new();
+    let all = "cors-origins=https://b cors-credentials=true cors-methods=* cors-headers=* cors-expose=*";
+    node.serve(1, "http://a", &format!("{all} response-headers=Vary:Cookie")).await;
+    let asks = "Origin: https://b\r\nAccess-Control-Request-Method: PUT\r\nAccess-Control-Request-Headers: x-a";
+    let answer =
+        send(node.ports[0], format!("OPTIONS / HTTP/1.1\r\nHost: a\r\n{asks}\r\nConnection: close\r\n\r\n")).await;
+    assert_eq!(header(&answer, "access-control-allow-methods"), ["PUT"]);
+    assert_eq!(header(&answer, "access-control-allow-headers"), ["x-a"]);
+    let answer = node.get("a", "/", "Origin: https://b\r\n").await;
+    assert_eq!(header(&answer, "vary"), ["Cookie", "Origin"]);
+    assert_has(header(&answer, "access-control-expose-headers")[0], "date");
+}
+
+#[tokio::test]
+async fn a_rate_limit_counts_its_path_in_any_case() {
+    let mut node = Node::new();
+    node.serve(1, "http://a", "").await;
+    node.serve(2, "http://a/login", "rate-limit=2/h").await;
+    for (path, expected) in [("/login", 2), ("/Login", 1), ("/LOGIN", 429), ("//%4cogin", 429), ("/Other", 1)] {
+        assert_eq!(outcome(&node.get("a", path, "").await), expected, "{path}");
+    }
 }

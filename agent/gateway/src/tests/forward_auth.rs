@@ -167,3 +167,13 @@ async fn a_process_of_an_earlier_release_ends_before_it_could_misread_the_guard(
     assert!(!earlier.exists());
     assert_eq!(status(&node.get("a", "/", "").await), 503);
 }
+
+#[tokio::test]
+async fn a_path_cannot_leave_a_prefix_that_the_service_leaves_open() {
+    let mut node = Node::new();
+    start_sso(&mut node, "http://auth.test").await;
+    node.serve(1, "http://a", GUARD).await;
+    for (path, expected) in [("/public/..%2fp", 400), ("/public/%2e%2e;/p", 400), ("/group%2fa..b", 200)] {
+        assert_eq!(status(&node.get("a", path, SESSION).await), expected, "{path}");
+    }
+}

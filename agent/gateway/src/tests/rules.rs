@@ -230,3 +230,13 @@ async fn http2_over_tls_reaches_tasks_of_both_versions() {
         parts.iter().for_each(|part| assert_has(str::from_utf8(&answer).unwrap(), part));
     }
 }
+
+/// The submission requirements of hstspreload.org.
+#[tokio::test]
+async fn a_redirect_with_hsts_leads_to_https_on_its_own_host_first() {
+    let mut node = Node::new();
+    node.orders.apply(certificate("example.com", "print"));
+    node.serve(1, "example.com", "redirect-to=https://www.example.com hsts=8760h").await;
+    let location = format!("https://example.com:{}/a", node.ports[1]);
+    assert_eq!(header(&node.get("example.com", "/a", "").await, "location"), [location]);
+}

@@ -31,6 +31,11 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
         !old.iter().any(|known| known.host == route.host && known.forward_auth() == route.forward_auth())
     };
     review.faults.extend(added().filter(has_new_server).find_map(|route| unanswered(route, state)));
+    let filters = added().filter_map(|route| route.filters.as_deref());
+    let headers = filters.flat_map(|own| own.request_headers.iter().chain(&own.response_headers));
+    review.warnings.extend(headers.filter(|header| header.has_unknown_variable()).map(|header| {
+        format!("service {name}: the header {} has an unknown variable, which is sent as text", header.name)
+    }));
     let is_opened = |route: &&Route| {
         let address = route.address();
         !route.has_guard() && closed(&address, state).is_some() && !old.iter().any(|known| known.address() == address)

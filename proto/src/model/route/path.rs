@@ -37,10 +37,21 @@ pub fn lenient(path: &str) -> Option<String> {
     if !(path.bytes().any(|byte| b"%\\;".contains(&byte)) || path.contains("//")) {
         return None;
     }
-    let separated = path.replace("%2F", "/").replace("%5C", "/").replace("%3B", ";");
-    let segments = separated.split(['/', '\\']).filter_map(|segment| segment.split(';').next());
-    let read = without_dots(segments.filter(|segment| !segment.is_empty())).unwrap_or_else(|| "/".into());
+    let read = without_dots(lenient_segments(&separated(path))).unwrap_or_else(|| "/".into());
     (read != path).then_some(read)
+}
+
+/// Whether a lenient server finds `..` in a normalised path.
+pub fn hides_parent(path: &str) -> bool {
+    path.contains("..") && lenient_segments(&separated(path)).any(|segment| segment == "..")
+}
+
+fn separated(path: &str) -> String {
+    path.replace("%2F", "/").replace("%5C", "/").replace("%3B", ";")
+}
+
+fn lenient_segments(path: &str) -> impl Iterator<Item = &str> {
+    path.split(['/', '\\']).filter_map(|segment| segment.split(';').next()).filter(|segment| !segment.is_empty())
 }
 
 fn without_dots<'a>(segments: impl Iterator<Item = &'a str>) -> Option<String> {

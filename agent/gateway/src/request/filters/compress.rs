@@ -10,12 +10,12 @@ use flate2::write::GzEncoder;
 use hyper::body::{Body, Frame, Incoming};
 use hyper::header::{
     ACCEPT_ENCODING, ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
-    HeaderMap, HeaderValue,
+    HeaderMap, HeaderValue, IF_MATCH, IF_NONE_MATCH, RANGE,
 };
 use hyper::{Response, StatusCode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::{members, vary};
+use super::{members, value, vary};
 use crate::request::body::{Answer, AnswerError};
 
 /// A shorter body fits into one packet anyway.
@@ -72,7 +72,49 @@ pub fn choose(request: &HeaderMap) -> Option<Coding> {
     if zstd > 0.0 && zstd >= gzip { Some(Coding::Zstd) } else { (gzip > 0.0).then_some(Coding::Gzip) }
 }
 
-pub fn apply(coding: Option<Coding>, response: &mut Response<Answer>) {
+impl Coding {
+    /// The end of a strong entity tag. Another coding needs another tag (RFC 9110 section 8.8.3.3), and a weak one
+    /// would never pass `If-Match`.
+    fn tag_end(self) -> &'static str {
+        match self {
+            Self::Gzip => "-skep-gzip\"",
+            Self::Zstd => "-skep-zstd\"",
+        }
+    }
+}
+
+/// Puts the task's own entity tags into the conditions of a request, and returns the coding that they had.
+pub fn restore_tags(request: &mut HeaderMap) -> Option<Coding> {
+    // The task's bytes do not continue a compressed download.
+    if request.contains_key(RANGE) {
+        return None;
+    }
+    let mut found = None;
+    for (_, tags) in request.iter_mut().filter(|(name, _)| [IF_MATCH, IF_NONE_MATCH].contains(name)) {
+        for coding in [Coding::Gzip, Coding::Zstd] {
+            if let Ok(text) = tags.to_str()
+                && text.contains(coding.tag_end())
+            {
+                (*tags, found) = (value(&text.replace(coding.tag_end(), "\"")), Some(coding));
+            }
+        }
+    }
+    found
+}
+
+fn mark_tag(coding: Coding, response: &mut HeaderMap) {
+    let Some(tag) = response.get_mut(ETAG).filter(|tag| !tag.as_bytes().starts_with(b"W/")) else { return };
+    if let Some(start) = tag.to_str().ok().and_then(|text| text.strip_suffix('"')) {
+        *tag = value(&[start, coding.tag_end()].concat());
+    }
+}
+
+/// `cached` is the result of [`restore_tags`].
+pub fn apply(coding: Option<Coding>, cached: Option<Coding>, response: &mut Response<Answer>) {
+    if let (StatusCode::NOT_MODIFIED, Some(cached)) = (response.status(), cached) {
+        vary(response.headers_mut(), "Accept-Encoding");
+        return mark_tag(cached, response.headers_mut());
+    }
     if response.status() == StatusCode::PARTIAL_CONTENT || !is_compressible(response.headers()) {
         return;
     }
@@ -87,9 +129,7 @@ pub fn apply(coding: Option<Coding>, response: &mut Response<Answer>) {
     for name in [CONTENT_LENGTH.as_str(), ACCEPT_RANGES.as_str(), "content-digest", "repr-digest"] {
         headers.remove(name);
     }
-    if let Some(tag) = headers.get_mut(ETAG).filter(|tag| !tag.as_bytes().starts_with(b"W/")) {
-        *tag = HeaderValue::from_bytes(&[b"W/", tag.as_bytes()].concat()).expect("it is made of a valid value");
-    }
+    mark_tag(coding, headers);
 }
 
 fn is_compressible(headers: &HeaderMap) -> bool {

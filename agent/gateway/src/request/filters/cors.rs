@@ -9,13 +9,14 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use skep_proto::model::route::filters::cors::Cors;
 
-use super::{remove, value, vary};
+use super::{remove, value};
 
 #[derive(Default)]
 pub struct Asked {
     /// The value of `Access-Control-Allow-Origin`; `None` if the origin is not allowed.
     origin: Option<HeaderValue>,
     is_preflight: bool,
+    method: Option<HeaderValue>,
     headers: Option<HeaderValue>,
 }
 
@@ -33,6 +34,7 @@ impl Asked {
         Self {
             origin: public.or_else(|| head.headers.get(ORIGIN).filter(is_allowed).cloned()),
             is_preflight: is_preflight(head),
+            method: head.headers.get(ACCESS_CONTROL_REQUEST_METHOD).cloned(),
             headers: head.headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned(),
         }
     }
@@ -40,21 +42,32 @@ impl Asked {
     /// The route decides alone: a task's own headers would allow more, or be sent twice, which browsers refuse.
     pub fn answer(self, cors: &Cors, headers: &mut HeaderMap) {
         remove(headers, |name| name.starts_with("access-control-"));
-        if !cors.is_public() {
-            vary(headers, "Origin");
-        }
         let Some(origin) = self.origin else { return };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         if cors.has_credentials {
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
         }
         if self.is_preflight {
-            let allowed = if cors.headers.is_empty() { self.headers } else { Some(value(&cors.headers)) };
+            let allowed = if cors.headers.is_empty() || has_wildcard(&cors.headers) {
+                self.headers
+            } else {
+                Some(value(&cors.headers))
+            };
             headers.extend(allowed.map(|names| (ACCESS_CONTROL_ALLOW_HEADERS, names)));
-            headers.insert(ACCESS_CONTROL_ALLOW_METHODS, value(&cors.methods));
+            let methods = if has_wildcard(&cors.methods) { self.method } else { Some(value(&cors.methods)) };
+            headers.extend(methods.map(|names| (ACCESS_CONTROL_ALLOW_METHODS, names)));
             headers.insert(ACCESS_CONTROL_MAX_AGE, cors.max_age.as_secs().into());
+        } else if cors.has_credentials && has_wildcard(&cors.expose) {
+            let names = headers.keys().map(|name| name.as_str()).filter(|name| !name.starts_with("access-control-"));
+            let names = value(&Vec::from_iter(names).join(", "));
+            headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, names);
         } else if !cors.expose.is_empty() {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, value(&cors.expose));
         }
     }
+}
+
+/// Browsers take `*` for a name if the request has credentials, and never let it stand for `Authorization`.
+fn has_wildcard(list: &str) -> bool {
+    list.split(", ").any(|name| name == "*")
 }

@@ -14,6 +14,7 @@ use skep_proto::model::route::filters::Filters;
 use skep_proto::model::route::filters::headers::Header;
 
 use super::body::Answer;
+use super::selection::Selection;
 
 /// What the filters need to know of a request to change its response, whether a task or the gateway makes that.
 pub struct ResponseFilters {
@@ -21,14 +22,19 @@ pub struct ResponseFilters {
     is_https: bool,
     cors: cors::Asked,
     coding: Option<compress::Coding>,
+    /// That of the response which the client has cached.
+    cached: Option<compress::Coding>,
+    expanded: Option<Vec<Header>>,
 }
 
 impl ResponseFilters {
-    pub fn new(filters: &Arc<Filters>, head: &Parts, is_https: bool) -> Self {
+    pub fn new(filters: &Arc<Filters>, selection: &Selection, head: &mut Parts) -> Self {
         let cors = filters.cors.as_ref().map(|cors| cors::Asked::new(cors, head)).unwrap_or_default();
         let may_compress = filters.compresses && head.method != Method::HEAD;
         let coding = may_compress.then(|| compress::choose(&head.headers)).flatten();
-        Self { filters: Arc::clone(filters), is_https, cors, coding }
+        let cached = if filters.compresses { compress::restore_tags(&mut head.headers) } else { None };
+        let expanded = expand(&filters.response_headers, selection, head);
+        Self { filters: Arc::clone(filters), is_https: selection.origin.is_https, cors, coding, cached, expanded }
     }
 
     pub fn apply(self, response: &mut Response<Answer>) {
@@ -40,11 +46,28 @@ impl ResponseFilters {
         if let Some(hsts) = self.filters.hsts.as_ref().filter(|_| self.is_https) {
             headers.insert(STRICT_TRANSPORT_SECURITY, value(hsts));
         }
-        set_headers(&self.filters.response_headers, headers);
+        set_headers(self.expanded.as_ref().unwrap_or(&self.filters.response_headers), headers);
+        // After those, because a cache without it would give one origin's answer to another.
+        if self.filters.cors.as_ref().is_some_and(|cors| !cors.is_public()) {
+            vary(headers, "Origin");
+        }
         if self.filters.compresses {
-            compress::apply(self.coding, response);
+            compress::apply(self.coding, self.cached, response);
         }
     }
+}
+
+/// The headers with the values of their variables; `None` if they have none.
+pub fn expand(own: &[Header], selection: &Selection, head: &Parts) -> Option<Vec<Header>> {
+    if !own.iter().any(|header| header.value.contains('$')) {
+        return None;
+    }
+    let address = selection.address(head);
+    let expand = |header: &Header| {
+        let value = header.expand(&address.variables(), selection.origin.address);
+        Header { name: header.name.clone(), value: value.replace(|c: char| c.is_ascii_control(), " ") }
+    };
+    Some(own.iter().map(expand).collect())
 }
 
 /// Replaces the headers of these names. A name that is listed twice gets both values.

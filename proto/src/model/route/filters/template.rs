@@ -63,7 +63,7 @@ impl Variables<'_> {
         format!("{}://{}{}", self.scheme, self.authority, self.target)
     }
 
-    fn get(&self, name: &str) -> Option<String> {
+    pub(super) fn get(&self, name: &str) -> Option<String> {
         Some(match name {
             "scheme" => self.scheme.into(),
             "host" => self.host.into(),
@@ -77,6 +77,6 @@ impl Variables<'_> {
 }
 
 /// The name of a variable, and the text after it.
-fn split_name(text: &str) -> (&str, &str) {
+pub(super) fn split_name(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !(c.is_ascii_alphanumeric() || c == '_')).unwrap_or(text.len()))
 }
