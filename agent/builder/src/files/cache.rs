@@ -34,6 +34,8 @@ const FOLDER_AGE: Duration = Duration::from_secs(48 * 3600);
 const MAX_FOLDERS: u64 = 512 << 20;
 /// Anything unused for this long is removed.
 const MAX_AGE: Duration = Duration::from_secs(60 * 24 * 3600);
+/// Records without content count towards no size, and each release of an application adds some.
+const MAX_MARKS: usize = 1000;
 /// The cache may take this part of the disk.
 const DISK_SHARE: u64 = 10;
 
@@ -293,8 +295,11 @@ impl Cache {
         let kinds = vec!["exec.cachemount".to_owned(), "source.local".to_owned()];
         let folders = Prune { keep: MAX_FOLDERS, unused_for: Some(FOLDER_AGE), kinds, ..Prune::default() };
         let old = Prune { all: true, unused_for: Some(MAX_AGE), ..Prune::default() };
+        let marks = self.list().into_iter().filter(|(entry, ..)| !entry.has_content());
+        let ids = Vec::from_iter(marks.skip(MAX_MARKS).map(|(entry, ..)| entry.id));
+        let marks = (!ids.is_empty()).then(|| Prune { ids, ..Prune::default() });
         let mut removed = Vec::new();
-        for prune in [folders, old, Prune { keep, ..Prune::default() }] {
+        for prune in [folders, old, Prune { keep, ..Prune::default() }].into_iter().chain(marks) {
             removed.extend(self.prune(&prune)?);
         }
         Ok(removed)
