@@ -15,6 +15,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use skep_engine::images::Mirror;
 use skep_engine::log_drivers;
+use skep_engine::runtime::budget::Reserve;
 use skep_network::config::{ENCRYPTED_PORT, WIREGUARD_PORT};
 use skep_proto::model::container::Driver;
 use skep_proto::model::node::CLUSTER_PORT;
@@ -133,6 +134,9 @@ pub struct Settings {
     /// Resources that tasks may reserve, when not all of the machine: cpus=4,memory=8GiB
     #[arg(long, env = "SKEP_CAPACITY")]
     capacity: Option<String>,
+    /// Memory that all containers together leave to the host and skep, like 2GiB; 0 for none [default: what those use]
+    #[arg(long, env = "SKEP_RESERVED_MEMORY", value_name = "SIZE")]
+    reserved_memory: Option<String>,
     /// Registry that may be used without TLS, HOST:PORT, or a subnet of such registries; may be repeated. Loopback
     /// addresses always may
     #[arg(long, env = "SKEP_INSECURE_REGISTRY", value_delimiter = ',')]
@@ -263,6 +267,7 @@ impl Settings {
             kubernetes_addr: self.kubernetes_addr.or(below.kubernetes_addr),
             cgroup_parent: self.cgroup_parent.or(below.cgroup_parent),
             capacity: self.capacity.or(below.capacity),
+            reserved_memory: self.reserved_memory.or(below.reserved_memory),
             insecure_registry: pick(self.insecure_registry, below.insecure_registry),
             registry_mirror: pick(self.registry_mirror, below.registry_mirror),
             image_rate: self.image_rate.or(below.image_rate),
@@ -320,6 +325,7 @@ pub struct Config {
     /// Absolute path below the root of each cgroup hierarchy.
     pub cgroup_parent: String,
     pub capacity: Capacity,
+    pub reserve: Reserve,
     /// `HOST:PORT` or subnets of registries without TLS.
     pub insecure_registries: Vec<String>,
     /// Mirrors of Docker Hub, in the order of their use.
@@ -446,6 +452,8 @@ impl Config {
             kubernetes.map(|text| if has_port(text) { text.to_owned() } else { with_port(text, KUBERNETES_PORT) });
         let default_kubernetes = SocketAddr::from(([127, 0, 0, 1], KUBERNETES_PORT));
         let kubernetes = problems.parse("--kubernetes-addr", kubernetes.as_deref()).unwrap_or(default_kubernetes);
+        let cgroup_parent = containers::cgroup_parent(&settings, &mut problems);
+        let reserve = containers::reserve(&settings, &mut problems);
         let capacity = problems.parse("--capacity", settings.capacity.as_deref()).unwrap_or_default();
         let bridge_subnet = containers::bridge_subnet(&settings, &mut problems);
         let defaults = containers::read(&settings, bridge_subnet, &mut problems);
@@ -456,10 +464,6 @@ impl Config {
             problems
                 .0
                 .push(format!("--wireguard-port {wireguard_port}: 0 is not a port, and VXLAN uses 4789 and 4790"));
-        }
-        let cgroup_parent = settings.cgroup_parent.unwrap_or_else(|| "/skep".into());
-        if !cgroup_parent.starts_with('/') || cgroup_parent.split('/').any(|part| part == "..") {
-            problems.0.push(format!("--cgroup-parent {cgroup_parent}: must be an absolute path without .."));
         }
         let node_name = settings.node_name.unwrap_or_else(host_name);
         if node_name.is_empty()
@@ -513,6 +517,7 @@ impl Config {
             kubernetes,
             cgroup_parent,
             capacity,
+            reserve,
             insecure_registries: settings.insecure_registry,
             image_rate,
             registry_mirrors,

@@ -12,7 +12,7 @@ use anyhow::Context;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_agent::network::{Network, NetworkError as ViewError};
-use skep_network::config::twin_net;
+use skep_network::config::{MeshReplies, twin_net};
 use skep_network::mac::Mac;
 use skep_network::{
     Addressing, BridgeAttachment, BridgeExtras, BridgeOptions, BridgeSpec, BridgeSpec6, Config as NetworkConfig,
@@ -63,6 +63,7 @@ impl ClusterNetwork {
             state_dir: config.root.join("network"),
             run_dir: config.run_dir.clone(),
             vxlan_port: VXLAN_PORT,
+            mesh_replies: MeshReplies::for_this_kernel(),
             wireguard_port: config.wireguard_port,
             prefix: "sk".into(),
             bridge_subnet: config.bridge_subnet,

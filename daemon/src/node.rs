@@ -80,6 +80,9 @@ impl NodeServices {
         let volumes = Volumes::open(config.root.join("volumes"), Arc::new(now)).await.context("opening the volumes")?;
         let containers = open_containers(config).await?;
         containers.keep_history(History::new(&config.root.join("history"), config.history));
+        if let Err(error) = containers.keep_budget(config.reserve).await {
+            tracing::warn!(%error, "cannot limit the memory and the processes of all containers");
+        }
         let netd = Arc::new(start_netd(config, program.clone()).await?);
         let network = Arc::new(ClusterNetwork::start(config, data_path, netd, program)?);
         let managers = Arc::new(Managers::default());
@@ -282,12 +285,12 @@ pub async fn start_netd(config: &Config, program: PathBuf) -> anyhow::Result<net
     Ok(client)
 }
 
-struct Machine {
+pub struct Machine {
     cpus: i64,
-    memory: i64,
+    pub memory: i64,
 }
 
-fn machine() -> Machine {
+pub fn machine() -> Machine {
     let cpus = std::thread::available_parallelism().map_or(1, |n| i64::try_from(n.get()).unwrap_or(1));
     let info = rustix::system::sysinfo();
     let bytes = u128::from(info.totalram) * u128::from(info.mem_unit);

@@ -22,10 +22,14 @@ use super::mounts::{Prepared, Wanted};
 use super::state::Layers;
 use super::work_dir::mount_point;
 use super::{NodeBuilder, errors};
+use skep_proto::quantity::bytes;
 use skep_runner::Owner;
 
 /// Time for the end of a stream after the command has ended: a process that it left in the background may hold it.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// When memory runs out, the kernel kills a build before any other container, however large.
+const OOM_SCORE: i32 = 1000;
 
 /// A command with all that it runs with. Its key in the cache is made of every field, and its container of nothing else.
 #[derive(Hash)]
@@ -100,6 +104,23 @@ pub async fn remove(builder: &NodeBuilder, id: ContainerId) {
 }
 
 impl StepContainer {
+    /// What to say if the kernel has killed one of its processes.
+    pub fn lack_of_memory(&self) -> Option<String> {
+        let containers = &self.builder.runner.containers;
+        if !containers.inspect(self.id).ok()?.state.oom_killed {
+            return None;
+        }
+        Some(match containers.memory_of_step(self.id) {
+            Some((limit, true)) => format!("out of memory at its limit of {}", bytes(limit)),
+            Some((limit, false)) => format!(
+                "out of memory: builds get what the node's containers leave, now {}. Build on a larger node, add swap, \
+                 or push the image from elsewhere",
+                bytes(limit)
+            ),
+            None => "out of memory, and a build is the first to be killed".to_owned(),
+        })
+    }
+
     /// Removes the container, and returns when that is done. The removal continues when the build is cancelled.
     pub async fn remove(mut self) {
         self.is_removed = true;
@@ -145,7 +166,13 @@ impl NodeBuilder {
         if image.layers.is_empty() {
             image.layers.push(mount_point(&self.builds.0.root));
         }
-        let config = config(id, &image.id, self.network_mode(&step.network)?, step, prepared)?;
+        let mut config = config(id, &image.id, self.network_mode(&step.network)?, step, prepared)?;
+        if config.cgroup.parent.is_empty() {
+            match runner.containers.cgroup_of_builds().await {
+                Ok(parent) => config.cgroup.parent = parent,
+                Err(error) => tracing::warn!(%error, "a build runs without a limit of memory"),
+            }
+        }
         let checked = runner.containers.check_limits(config).await;
         let (config, _) =
             checked.map_err(|error| errors::engine(&EngineError::from(skep_runner::RunError::from(error))))?;
@@ -259,6 +286,7 @@ fn config(
             cpus: cpus.clone(),
             memory_nodes: memory_nodes.clone(),
             memory_swap: *memory_swap,
+            oom_score_adj: OOM_SCORE,
             ..CgroupSettings::default()
         },
         network,

@@ -14,8 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 impl NodeEngine {
     pub(super) async fn doctor(&self, question: &Question) -> Report {
         let began = (self.inner.clock)().0;
-        let (root, volumes) = (self.inner.facts.root.clone(), self.runner.volumes.clone());
-        let local = skep_io::task::spawn_blocking(move || (host::kernel(), host::resources(&root, &volumes)));
+        let engine = self.clone();
+        let local = skep_io::task::spawn_blocking(move || (host::kernel(), engine.check_resources().checks));
         let examined = self.runner.network.examine(question).await;
         let managers = question.members.iter().filter(|member| Some(&member.id) != examined.node.as_ref());
         let reached = join_all(managers.filter_map(|member| Some(manager(member, member.manager?)))).await;

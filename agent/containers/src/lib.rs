@@ -107,6 +107,7 @@ struct Inner {
     clock: Clock,
     networks: Networks,
     builds: Builds,
+    disk_users: host::DiskUsers,
     events: EventLog,
     /// Takes requests to report when all earlier events are in `events`; `None` before they are recorded.
     recorder: Mutex<Option<mpsc::Sender<oneshot::Sender<()>>>>,
@@ -146,6 +147,7 @@ impl NodeEngine {
             clock,
             networks,
             builds,
+            disk_users: host::DiskUsers::default(),
             events: EventLog::default(),
             recorder: Mutex::default(),
             pending_starts: Mutex::default(),

@@ -97,8 +97,14 @@ impl NodeEngine {
     async fn measure_load(&self) {
         let mut timer = tokio::time::interval(load::INTERVAL);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut was_failing = false;
         loop {
             timer.tick().await;
+            let updated = self.runner.containers.update_budget().await;
+            if let (Err(error), false) = (&updated, was_failing) {
+                tracing::warn!(%error, "cannot update the limits of all containers");
+            }
+            was_failing = updated.is_err();
             self.runner.containers.measure_load().await;
             if let Err(error) = self.runner.containers.record_load().await {
                 tracing::warn!(%error, "cannot store the load of services");

@@ -37,6 +37,23 @@ pub struct Config {
     pub infra: Option<IpNet>,
     /// Program that serves DNS when called as `PROGRAM net --dir … --run-dir …`.
     pub netd_exe: PathBuf,
+    pub mesh_replies: MeshReplies,
+}
+
+/// How replies on the mesh find the node at which their connection entered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MeshReplies {
+    /// One lookup at the egress of the mesh link. Needs Linux 5.16.
+    EgressHook,
+    /// A routing rule and a table for each peer. The kernel compares the rules one by one.
+    Routes,
+}
+
+impl MeshReplies {
+    pub fn for_this_kernel() -> Self {
+        let version = skep_proto::model::node::kernel_version(&rustix::system::uname().release().to_string_lossy());
+        if version.is_some_and(|version| version < (5, 16)) { Self::Routes } else { Self::EgressHook }
+    }
 }
 
 /// Settings of the default bridge beside its subnet.

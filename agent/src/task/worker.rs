@@ -5,10 +5,10 @@ mod in_place;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::model::Clock;
 use skep_proto::model::HealthStatus;
 use skep_proto::model::session::{StatusReport, TaskVitals};
 use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::{Clock, release};
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -349,7 +349,9 @@ impl Worker {
         };
         let before = std::mem::replace(&mut self.status, status);
         // First, because a restart repeats only a report that is not on disk.
-        if matches!(state, TaskState::Failed | TaskState::Rejected) {
+        if matches!(state, TaskState::Failed | TaskState::Rejected)
+            || (state == TaskState::Complete && is_server(&self.unit))
+        {
             self.deps.executor.record_failure(&self.unit, &self.status).await;
         }
         // These states must survive a restart, so that they are on disk before the next step.
@@ -401,6 +403,13 @@ impl Worker {
             unready,
         }
     }
+}
+
+/// Whether the task should not have ended, even with exit code 0.
+fn is_server(unit: &TaskUnit) -> bool {
+    unit.task.desired == TaskState::Running
+        && !release::is_step(unit.task.spec.version)
+        && unit.spec.task.restart.clone().unwrap_or_default().keeps_running()
 }
 
 fn awaited_ports(unit: &TaskUnit) -> Ports {

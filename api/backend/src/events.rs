@@ -242,7 +242,7 @@ mod tests {
         const DAY: u64 = 86_400_000;
         let folder = tempfile::tempdir().unwrap();
         let log = EventLog::open(folder.path().join("events")).unwrap();
-        let all = ChangeQuery { since: Timestamp(0), until: Timestamp(u64::MAX), name: String::new() };
+        let all = ChangeQuery { since: Timestamp(0), until: Timestamp(u64::MAX), name: String::new(), kind: None };
         let days = |query: &ChangeQuery| Vec::from_iter(log.changes(query).unwrap().iter().map(|e| e.at.0 / DAY));
         log.publish(event(DAY));
         (0..20_000).for_each(|n| log.publish(Event { is_requested: false, ..event(DAY + n) }));
@@ -250,6 +250,8 @@ mod tests {
         log.publish(Event { attributes: [("name".into(), "shop_web".into())].into(), ..event(91 * DAY) });
         assert_eq!(days(&all), [1, 91]);
         assert_eq!(days(&ChangeQuery { name: "shop_".into(), ..all.clone() }), [91]);
+        let of_kind = |kind| days(&ChangeQuery { kind: Some(kind), ..all.clone() });
+        assert_eq!([EventKind::Volume, EventKind::Node].map(of_kind), [days(&all), Vec::new()]);
         assert_eq!(days(&ChangeQuery { until: Timestamp(DAY), ..all.clone() }), [1]);
         log.publish(event(92 * DAY));
         assert_eq!(days(&all), [91, 92]);

@@ -65,7 +65,7 @@ const READABLE: [(&str, &str); 40] = [
     ("skep/follows", "Following"),
     ("skep/doctor", "@all"),
     ("skep/logs", TEXT),
-    ("skep/failures", "@all"),
+    ("skep/failures", "TaskFailures"),
     ("skep/load", "@all"),
     ("skep/changes", "@all"),
 ];

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use skep_engine::runtime::budget::Reserve;
 use skep_engine::runtime::programs::Runtimes;
 use skep_network::config::{AddressPool, DefaultBridge};
 use skep_network::{Addressing, BridgeOptions, BridgeSpec6};
@@ -154,6 +155,24 @@ fn read_ulimit(text: &str) -> Result<Ulimit, String> {
     }
     let checked = skep_engine::runtime::spec::limits(std::slice::from_ref(&limit));
     checked.map(|_| limit).map_err(|error| error.to_string())
+}
+
+pub(super) fn reserve(settings: &Settings, problems: &mut Problems) -> Reserve {
+    let Some(text) = &settings.reserved_memory else { return Reserve::Measured };
+    match super::parse_bytes(text) {
+        Ok(bytes) if bytes < crate::node::machine().memory => return Reserve::Bytes(bytes.unsigned_abs()),
+        Ok(_) => problems.0.push(format!("--reserved-memory {text}: it must be less than the machine's memory")),
+        Err(error) => problems.0.push(format!("--reserved-memory: {error}")),
+    }
+    Reserve::Measured
+}
+
+pub(super) fn cgroup_parent(settings: &Settings, problems: &mut Problems) -> String {
+    let path = settings.cgroup_parent.as_deref().unwrap_or("/skep");
+    if !path.starts_with('/') || path.split('/').any(|part| part == "..") {
+        problems.0.push(format!("--cgroup-parent {path}: must be an absolute path without .."));
+    }
+    path.to_owned()
 }
 
 #[cfg(test)]

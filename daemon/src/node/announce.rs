@@ -1,18 +1,17 @@
 //! Keeps the node's description up to date, which the agent sends to the managers.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_containers::host;
-use skep_engine::volumes::Volumes;
 use skep_identity::{LiveIdentity, Validity};
 use skep_network::LinkMonitor;
 use skep_proto::model::doctor::Check;
 use skep_proto::model::node::{NodeHealth, NodeProblem};
 use skep_proto::model::{NodeDescription, Timestamp};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::flushes::Flushes;
@@ -20,6 +19,8 @@ use crate::node::NodeServices;
 
 /// Between two checks of the node's disk, memory, certificate and listeners.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+/// Between two reports that differ only in whom they blame. Each is an entry in the managers' log.
+const CULPRITS_INTERVAL: Duration = Duration::from_secs(20);
 /// Between two checks of its listeners while a service waits for a port.
 const CONTESTED_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two checks of the node's volumes.
@@ -88,37 +89,40 @@ pub async fn listeners(services: Arc<NodeServices>, describe: watch::Sender<Node
     }
 }
 
-/// Reports the checks of the host and of the certificate that do not pass.
+/// Reports the checks of the host, its paths and its certificate that do not pass.
 pub async fn health(
-    root: PathBuf,
-    volumes: Volumes,
+    services: Arc<NodeServices>,
+    mut paths: watch::Receiver<Vec<NodeProblem>>,
     live: LiveIdentity,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
 ) {
     let kernel = skep_io::task::spawn_blocking(host::kernel).await.unwrap_or_default();
     let (mut interval, mut credentials) = (tokio::time::interval(HEALTH_INTERVAL), live.subscribe());
-    let mut flushes = Flushes::new(root.clone());
+    let mut flushes = Flushes::new(services.config.root.clone());
+    let mut blamed = (Vec::new(), Instant::now());
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
             _ = interval.tick() => {}
             Ok(()) = credentials.changed() => {}
+            Ok(()) = paths.changed() => {}
         }
-        let (root, volumes) = (root.clone(), volumes.clone());
-        let checked =
-            skep_io::task::spawn_blocking(move || (host::resources(&root, &volumes), host::is_disk_full(&root)));
-        let (resources, disk_full) = checked.await.unwrap_or_default();
+        let engine = Arc::clone(&services.engine);
+        let checked = skep_io::task::spawn_blocking(move || engine.check_resources());
+        let host::Resources { checks: resources, culprits, is_disk_full: disk_full } =
+            checked.await.unwrap_or_default();
         let (flush, validity) = (flushes.check().await, live.current().validity);
         let checks = kernel.iter().cloned().chain(resources).chain([flush, judge_certificate(validity, live.now())]);
-        let problems = checks.filter_map(NodeProblem::of).collect();
+        let problems = checks.filter_map(NodeProblem::of).chain(paths.borrow().clone()).collect();
         let found =
             NodeHealth { problems, disk_full, certificate_expires: validity.not_after, ..NodeHealth::default() };
         let is_known = describe.borrow().health.as_ref().is_some_and(|known| {
             NodeProblem::are_same(&known.problems, &found.problems)
                 && (known.disk_full, known.certificate_expires) == (disk_full, validity.not_after)
         });
-        if !is_known {
+        if !is_known || (culprits != blamed.0 && blamed.1.elapsed() >= CULPRITS_INTERVAL) {
+            blamed = (culprits, Instant::now());
             describe.send_modify(|description| description.health = Some(found));
         }
     }

@@ -20,6 +20,7 @@ use skep_manager::rpc::{Listener, TcpAcceptor};
 use skep_network::config::INFRA;
 use skep_proto::model::{Clock, NodeDescription, NodeId};
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{NodeServices, announce, now};
@@ -98,8 +99,9 @@ impl Host for NodeServices {
         let Membership { live, session, describe, data_path, inlet, stop } = membership;
         parts.spawn(erase(encryption::run(Arc::clone(&self), live.clone(), session, describe.clone(), stop.clone())));
         parts.spawn(erase(peers::serve(Arc::clone(&self), live.clone(), inlet, stop.clone())));
-        let (root, volumes) = (self.config.root.clone(), self.volumes.clone());
-        parts.spawn(erase(announce::health(root, volumes, live, describe.clone(), stop.clone())));
+        let (found, paths) = watch::channel(Vec::new());
+        parts.spawn(erase(self.network.layer().clone().probe_paths(found, stop.clone())));
+        parts.spawn(erase(announce::health(Arc::clone(&self), paths, live, describe.clone(), stop.clone())));
         parts.spawn(erase(announce::volumes(Arc::clone(&self), describe.clone(), stop.clone())));
         parts.spawn(erase(announce::listeners(Arc::clone(&self), describe.clone(), stop.clone())));
         parts.spawn(erase(announce::addresses(self, data_path, describe, stop)));

@@ -19,6 +19,7 @@ mod protection;
 mod reference;
 pub(crate) mod releases;
 pub(crate) mod repositories;
+mod restarts;
 mod routes;
 mod services;
 mod settings;
@@ -67,8 +68,8 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(protection::find(overview));
     found.extend(exposure::find(overview));
     found.extend(overview.exposures.iter().flat_map(|exposure| backups::of_stack(overview, exposure)));
+    found.extend(standbys::find_all(overview));
     for record in &overview.volumes {
-        found.extend(standbys::find(overview, record));
         found.extend(backups::of_volume(overview, record));
     }
     found.sort_by_key(|finding| std::cmp::Reverse(finding.outcome));
@@ -80,7 +81,7 @@ fn about_volume(code: Code, name: &str, topic: &str) -> Finding {
     Finding { topic: volume_topic(name, topic), ..Finding::new(code, Object::Volume(name.to_owned())) }
 }
 
-/// The volumes of a protected stack share their standbys and failovers, so the first one has the findings of all.
+/// The volumes of a protected stack share their leases and failovers, so the first one has the findings of all.
 fn speaks_for_stack(overview: &Overview, record: &ClusterVolume) -> bool {
     let first = |stack| {
         overview.volumes.iter().find(|other| other.owner == record.owner && other.gathered_with() == Some(stack))
@@ -116,7 +117,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let (absent, unknown) = (absent().count(), absent().filter(is_unknown).count());
     let down = overview.nodes.iter().filter(|node| node.is_lost()).count();
     let silent = overview.nodes.iter().filter(|node| node.is_silent()).count();
-    let unwell = overview.nodes.iter().filter(|node| health::has_failed(node)).count();
+    let unwell = overview.nodes.iter().filter(|node| health::has_failed(overview, node)).count();
     let updating = overview.services.iter().filter(|service| service.is_updating()).count();
     let are = |n: usize| if n == 1 { "is" } else { "are" };
     let has_leader = overview.nodes.iter().any(|node| node.manager.is_some_and(|manager| manager.leader));

@@ -279,6 +279,11 @@ impl ClusterStore for StoreAdapter {
             {
                 (health.unready, health.host_answers) = (Vec::new(), false);
             }
+            if !state.supports(Feature::PathProbes)
+                && let Some(health) = &mut changed.description.health
+            {
+                health.problems.retain(|problem| problem.peers.is_empty());
+            }
             if changed == *node {
                 return Ok(());
             }

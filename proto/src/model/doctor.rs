@@ -6,6 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::finding::Finding;
 
+/// Names of the checks of the data path between two nodes.
+pub const TUNNEL: &str = "tunnel";
+pub const PATH_MTU: &str = "path MTU";
+
 /// The result of a check, in ascending order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -59,6 +59,8 @@ pub enum Feature {
     CheckedBackups,
     /// The leader keeps [DNS records and a floating address](super::way_in).
     WayIn,
+    /// The problems that a node reports may name other nodes.
+    PathProbes,
     /// [Stacks](super::stack) and their releases are stored, and the leader gives the verdicts.
     Stacks,
     /// Nodes [restart containers in place](super::TaskSpec::restarts_in_place).
@@ -86,7 +88,12 @@ impl Feature {
             Self::Lineages | Self::LargeDocuments => 13,
             Self::ObjectLifeCycle => 14,
             Self::AppliedPods | Self::Repositories | Self::RouteFilters => 15,
-            Self::CheckedBackups | Self::Stacks | Self::RestartsInPlace | Self::StackProtection | Self::WayIn => 16,
+            Self::CheckedBackups
+            | Self::Stacks
+            | Self::RestartsInPlace
+            | Self::StackProtection
+            | Self::WayIn
+            | Self::PathProbes => 16,
         }
     }
 

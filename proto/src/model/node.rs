@@ -21,6 +21,15 @@ pub const ENCRYPTED_PORT: u16 = 4790;
 /// TCP port on the WireGuard address where a node sends images and volumes to other nodes.
 pub const PEERS_PORT: u16 = 2378;
 
+/// The oldest supported version of Linux. Containers need mount_setattr(2).
+pub const OLDEST_KERNEL: (u32, u32) = (5, 12);
+
+/// The first two numbers of what `uname -r` prints.
+pub fn kernel_version(release: &str) -> Option<(u32, u32)> {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
 /// A privilege that a node must allow before its tasks can have it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Allowance {
@@ -198,19 +207,29 @@ pub struct NodeProblem {
     /// What the check found when the problem began.
     pub seen: String,
     pub advice: String,
+    /// The nodes at the other end, for a check between nodes. Stored since cluster version 16.
+    pub peers: Vec<NodeId>,
 }
 
 impl NodeProblem {
     /// `None` for a check that passed.
     pub fn of(check: Check) -> Option<Self> {
         let Check { name, peer: _, outcome, seen, advice } = check;
-        (outcome != Outcome::Ok).then(|| Self { check: name, failed: outcome == Outcome::Failed, seen, advice })
+        (outcome != Outcome::Ok).then(|| Self {
+            check: name,
+            failed: outcome == Outcome::Failed,
+            seen,
+            advice,
+            peers: Vec::new(),
+        })
     }
 
     /// Whether both lists name the same problems. Their figures may differ: those would change a node's record all the
     /// time.
     pub fn are_same(some: &[Self], others: &[Self]) -> bool {
-        some.iter().map(|one| (&one.check, one.failed)).eq(others.iter().map(|other| (&other.check, other.failed)))
+        some.iter()
+            .map(|one| (&one.check, one.failed, &one.peers))
+            .eq(others.iter().map(|other| (&other.check, other.failed, &other.peers)))
     }
 }
 

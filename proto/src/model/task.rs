@@ -94,6 +94,11 @@ pub struct RestartPolicy {
 
 impl RestartPolicy {
     pub const DEFAULT_DELAY: Duration = Duration::from_secs(5);
+
+    /// Whether the task is meant never to end. A long delay is how Swarm's users repeat a command.
+    pub fn keeps_running(&self) -> bool {
+        self.condition == RestartCondition::Any && self.delay.is_none_or(|delay| delay < Duration::from_secs(60))
+    }
 }
 
 /// After which exits a task is replaced.

@@ -54,6 +54,7 @@ impl Containers {
         let is_news = kills > entry.read(|record| record.oom_kills);
         if is_news {
             entry.update(|record| (record.oom_kills, record.state.oom_killed) = (kills, true));
+            self.note_kill(entry);
             self.publish(entry.id, EventKind::Oom);
         }
         is_news
@@ -80,5 +81,14 @@ fn killed_child(origin: Origin, at: Timestamp) -> Failure {
     // Clients up to 0.4.0 show the detail.
     let detail = "a child process ran out of memory".to_owned();
     let reason = Reason::Exited { exit_code: 137, is_out_of_memory: true, detail };
-    Failure { origin, at, reason, exit_code: None, is_restart: false, lines: Vec::new(), repeats: 0 }
+    Failure {
+        origin,
+        at,
+        reason,
+        exit_code: None,
+        is_restart: false,
+        health_output: String::new(),
+        lines: Vec::new(),
+        repeats: 0,
+    }
 }

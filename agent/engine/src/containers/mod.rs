@@ -9,6 +9,7 @@
 
 mod adopt;
 mod attach;
+pub mod budget;
 mod copy_up;
 mod entry;
 mod etc;
@@ -279,6 +280,7 @@ struct Inner {
     execs: Mutex<HashMap<String, Arc<exec::Session>>>,
     watched: stats::Watched,
     loads: load::Loads,
+    budget: budget::Budget,
     leases: OnceLock<Leases>,
     history: OnceLock<Arc<crate::history::History>>,
     removed_logs: history::RemovedLogs,
@@ -324,6 +326,7 @@ impl Containers {
             execs: Mutex::default(),
             watched: stats::Watched::default(),
             loads: load::Loads::default(),
+            budget: budget::Budget::default(),
             leases: OnceLock::new(),
             history: OnceLock::new(),
             removed_logs: history::RemovedLogs::default(),

@@ -112,7 +112,7 @@ impl Containers {
         files: Vec<ContainerFile>,
     ) -> Result<(), ContainerError> {
         let inner = self.inner.clone();
-        let (record, paths, etc) = (entry.record(), entry.paths.clone(), run_state.options.etc.clone());
+        let (mut record, paths, etc) = (entry.record(), entry.paths.clone(), run_state.options.etc.clone());
         let again = run_state.options.again && record.intent.is_none();
         let root = blocking(move || {
             if again {
@@ -122,6 +122,7 @@ impl Containers {
                 write_etc(&paths, &etc).map_err(|e| ContainerError::internal("writing the container's files", e))?;
             }
             let cgroups = inner.cgroups.below(&record.config.cgroup.parent);
+            inner.add_default_limits(&mut record.config);
             run::begin(&inner.config, (&cgroups, &inner.shims), &record, &paths, &joined, &files)
         })
         .await?;

@@ -106,7 +106,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_search_of_all_lines_finds_what_one_of_each_finds(texts in prop::collection::vec("[abc ]{0,4}(\r?\n)?", 0..60)) {
+        fn a_search_of_all_lines_finds_what_one_of_each_finds(texts in prop::collection::vec("([abc ]|\x1b\\[m){0,4}(\r?\n)?", 0..60)) {
             let mut lines = Lines::default();
             texts.iter().for_each(|text| lines.push(1, false, text.as_bytes()));
             for text in PATTERNS {

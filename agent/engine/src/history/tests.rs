@@ -286,6 +286,7 @@ fn a_crash_loop_keeps_its_first_cause_once_until_it_expires() {
         reason: Reason::other(format!("cause {number}")),
         exit_code: Some(1),
         is_restart: false,
+        health_output: String::new(),
         lines: vec!["x".repeat(10_000)],
         repeats: 0,
     };

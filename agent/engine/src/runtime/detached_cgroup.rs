@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Name of the cgroup, which is a sibling of the containers' cgroups.
+/// The end of the cgroup's name. It is a sibling of the containers' parent, so that their budget does not starve it.
 const NAME: &str = "keepers";
 
 /// Creates the cgroup in the hierarchy that systemd watches, and returns its directory; `None` if the daemon does not
@@ -20,7 +20,19 @@ pub fn create(parent: &str) -> io::Result<Option<PathBuf>> {
     let (cgroups, mounts) = (fs::read_to_string("/proc/self/cgroup")?, fs::read_to_string("/proc/self/mounts")?);
     let Some(dir) = find(&cgroups, &mounts, parent) else { return Ok(None) };
     fs::create_dir_all(&dir)?;
+    if let Some(parent) = Path::new(parent).file_name() {
+        take_over(&dir.with_file_name(parent).join(NAME), &dir);
+    }
     Ok(Some(dir))
+}
+
+/// Up to 0.4.0 the cgroup was below the containers' parent. A process that cannot be moved works there as before.
+fn take_over(earlier: &Path, dir: &Path) {
+    let Ok(listed) = fs::read_to_string(earlier.join("cgroup.procs")) else { return };
+    for pid in listed.lines().filter_map(|line| line.parse().ok()) {
+        let _ = add(dir, pid);
+    }
+    let _ = fs::remove_dir(earlier);
 }
 
 /// Moves a process into the cgroup.
@@ -46,7 +58,7 @@ fn find(cgroups: &str, mounts: &str, parent: &str) -> Option<PathBuf> {
         None => (path_of(":")?, mounted("cgroup2", "")?),
     };
     let in_service = path.split('/').any(|part| part.ends_with(".service"));
-    in_service.then(|| Path::new(point).join(parent.trim_matches('/')).join(NAME))
+    in_service.then(|| Path::new(point).join(format!("{}-{NAME}", parent.trim_matches('/'))))
 }
 
 #[cfg(test)]
@@ -60,9 +72,9 @@ mod tests {
     #[test]
     fn the_cgroup_exists_only_beside_a_service() {
         let found = find("0::/system.slice/skep.service\n", V2, "/skep");
-        assert_eq!(found, Some(PathBuf::from("/sys/fs/cgroup/skep/keepers")));
+        assert_eq!(found, Some(PathBuf::from("/sys/fs/cgroup/skep-keepers")));
         let found = find("3:cpu:/\n1:name=systemd:/system.slice/skep.service\n0::/\n", V1, "/skep");
-        assert_eq!(found, Some(PathBuf::from("/sys/fs/cgroup/systemd/skep/keepers")));
+        assert_eq!(found, Some(PathBuf::from("/sys/fs/cgroup/systemd/skep-keepers")));
         for elsewhere in ["0::/user.slice/session-3.scope\n", "0::/\n", ""] {
             assert_eq!(find(elsewhere, V2, "/skep"), None);
         }

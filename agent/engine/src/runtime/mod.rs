@@ -5,6 +5,7 @@
 //! [`resources`] has both parts.
 
 pub mod apparmor;
+pub mod budget;
 pub mod capabilities;
 pub mod cdi;
 pub mod cgroups;

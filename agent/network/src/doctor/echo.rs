@@ -95,6 +95,10 @@ impl Sockets {
         };
         let (ears, mouth) = netns.enter(|| Ok::<_, io::Error>((socket(icmp)?, socket(ipproto::RAW)?)))??;
         sockopt::set_socket_recv_buffer_size_force(&ears, BUFFER)?;
+        if !is_v6 {
+            // Also beyond the MTU of their route, to find out whether that still holds.
+            sockopt::set_ip_mtu_discover(&mouth, sockopt::Ipv4PathMtuDiscovery::PROBE)?;
+        }
         Ok(Self { ears, mouth, is_v6 })
     }
 }

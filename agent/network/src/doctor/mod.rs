@@ -8,6 +8,7 @@ pub mod echo;
 mod families;
 mod features;
 mod pairs;
+pub mod paths;
 mod ports;
 
 pub use answers::{DnsProbe, Reply, judge as judge_answers};

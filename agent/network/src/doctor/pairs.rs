@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use skep_proto::model::doctor::Check;
+use skep_proto::model::doctor::{Check, PATH_MTU, TUNNEL};
 
 use super::echo::Echo;
 use crate::tunnel::KEEPALIVE;
@@ -30,6 +30,8 @@ pub struct PeerProbe {
     pub mtu: u32,
     /// MTU of the tunnel in bytes.
     pub tunnel_mtu: u32,
+    /// The size to which this node has lowered its packets in the tunnel.
+    pub lowered_mtu: Option<u32>,
     /// Small packets through the tunnel.
     pub tunnel: Echo,
     /// Packets of the tunnel's full MTU.
@@ -67,12 +69,12 @@ pub struct Link {
 pub fn judge(seen: &PeerProbe) -> Vec<Check> {
     let mut checks = match (seen.endpoint, &seen.link) {
         (None, _) => vec![Check::warning(
-            "tunnel",
+            TUNNEL,
             "it has not announced a WireGuard key, so there is no encrypted traffic between the two nodes",
             "look for \"WireGuard\" in that node's log; it announces its key once it can create a link",
         )],
         (Some(_), None) => vec![Check::failed(
-            "tunnel",
+            TUNNEL,
             "it is not a peer on this node's WireGuard link, although it is in the managers' view",
             "look for \"WireGuard\" in this node's log",
         )],
@@ -142,7 +144,7 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
             let advice = "another program changed the WireGuard link or its route (ip link, ip route), or a firewall \
                           here blocks it: stop that; then kill the process skep net: the daemon starts another, which \
                           creates the link again";
-            return Check::failed("tunnel", text, advice);
+            return Check::failed(TUNNEL, text, advice);
         }
         let of = seen.outside.asked;
         return if seen.outside.is_silent() {
@@ -154,7 +156,7 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
                 "the link between the two nodes is cut, or {address} is not its address: check cables, routes and \
                  firewalls in between; UDP {port} and VXLAN must pass both ways"
             );
-            Check::failed("tunnel", text, advice)
+            Check::failed(TUNNEL, text, advice)
         } else {
             let text = format!(
                 "0 of {asked} packets came back through the tunnel{reason}, but {} of {of} from {address} outside it; \
@@ -162,7 +164,7 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
                 seen.outside.times.len()
             );
             Check::failed(
-                "tunnel",
+                TUNNEL,
                 text,
                 format!("let UDP {port} pass between the two nodes, both ways, in every firewall"),
             )
@@ -183,18 +185,18 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
             KEEPALIVE.as_secs(),
             endpoint.port()
         );
-        return Check::warning("tunnel", format!("it was closed until the probes opened it: {text}"), advice);
+        return Check::warning(TUNNEL, format!("it was closed until the probes opened it: {text}"), advice);
     }
     if seen.tunnel.lost() > 0 {
         let outside = format!("; {} of {} outside the tunnel", seen.outside.times.len(), seen.outside.asked);
         let advice = "packets are lost on the way: check the link, its errors (ip -s link) and the load of both nodes";
-        return Check::warning("tunnel", text + &outside, advice);
+        return Check::warning(TUNNEL, text + &outside, advice);
     }
     if mean > SLOW {
         let advice = "managers and tasks wait for each round trip: keep managers within a region, 10 ms or less apart";
-        return Check::warning("tunnel", text, advice);
+        return Check::warning(TUNNEL, text, advice);
     }
-    Check::ok("tunnel", text)
+    Check::ok(TUNNEL, text)
 }
 
 fn millis(time: Duration) -> f64 {
@@ -217,7 +219,10 @@ fn size(seen: &PeerProbe) -> Check {
     let beside_fails = !seen.outside.is_silent() && seen.outside_full.is_silent() && seen.outside_full.asked > 0;
     if seen.tunnel_full.is_silent() && seen.tunnel_full.asked > 0 {
         let text = format!("packets of {largest} bytes are lost in the tunnel, but small ones pass{refused}{known}");
-        return Check::failed("path MTU", text, advice);
+        return match seen.lowered_mtu {
+            Some(mtu) => Check::warning(PATH_MTU, format!("{text}, so this node sends at most {mtu}"), advice),
+            None => Check::failed(PATH_MTU, text, advice),
+        };
     }
     if beside_fails {
         let text = format!(
@@ -225,10 +230,10 @@ fn size(seen: &PeerProbe) -> Check {
              fragments",
             seen.mtu
         );
-        return Check::warning("path MTU", text, advice);
+        return Check::warning(PATH_MTU, text, advice);
     }
     let outside = if seen.outside_full.is_silent() { "" } else { " and of the full size outside it" };
-    Check::ok("path MTU", format!("packets of {largest} bytes pass in the tunnel{outside}"))
+    Check::ok(PATH_MTU, format!("packets of {largest} bytes pass in the tunnel{outside}"))
 }
 
 #[cfg(test)]
@@ -250,6 +255,7 @@ mod tests {
             link: Some(link),
             is_kept_alive: true,
             mtu: 1500,
+            lowered_mtu: None,
             tunnel_mtu: 1440,
             tunnel: echo(5, 5, 1),
             tunnel_full: echo(3, 3, 1),

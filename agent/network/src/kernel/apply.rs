@@ -388,7 +388,13 @@ impl Inner {
         }
         self.ensure_parents();
         let own = match index {
-            Some(index) => Some(MeshConfig { index, path: self.mesh_path(index, mtu)?, ipv6, infra }),
+            Some(index) => Some(MeshConfig {
+                index,
+                path: self.mesh_path(index, mtu)?,
+                ipv6,
+                infra,
+                replies: self.config.mesh_replies,
+            }),
             None => None,
         };
         node.sync(&self.config, &self.netns, own, &facts)?;

@@ -104,6 +104,9 @@ struct Inner {
     /// The rules that this node added to the host's firewalls.
     firewalls: Mutex<Firewalls>,
     sockets: Mutex<listeners::HostSockets>,
+    paths: Mutex<crate::doctor::paths::Paths>,
+    /// The kernel has refused the rules of the relay.
+    lacks_relay: AtomicBool,
 }
 
 /// Marks a sandbox as being created, changed or removed while this value exists.

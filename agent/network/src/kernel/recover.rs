@@ -80,6 +80,8 @@ pub fn recover(
         local_networks: Mutex::default(),
         applying: AsyncMutex::new(()),
         sockets: Mutex::default(),
+        paths: Mutex::default(),
+        lacks_relay: AtomicBool::new(false),
         needs_full_apply: AtomicBool::new(false),
         stale_sandboxes_removed: AtomicBool::new(false),
         zones: AsyncMutex::default(),

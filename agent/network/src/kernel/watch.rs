@@ -1,4 +1,4 @@
-//! Restores what other programs remove: rules, links, addresses, forwarding entries.
+//! Restores what other programs remove: rules, links, addresses, forwarding entries, kernel parameters.
 //!
 //! A notification only says which namespace to check; the check is the same as after a start. Our own changes also
 //! cause notifications, and cost one unnecessary check. Without notifications only a slow periodic check runs.
@@ -13,7 +13,7 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::node::{MAIN_TABLE, Node, index_of};
+use super::node::{MAIN_TABLE, Node, index_of, sysctl};
 use super::sandbox::{self, LiveSandbox};
 use super::state::{Bridge, Record, netns_path};
 use super::switch::Switch;
@@ -24,7 +24,7 @@ use crate::spec::{LinkKind, SandboxId, SandboxLink};
 use crate::sys::changes::{ChangeListener, ChangeNotifier, Changes};
 use crate::sys::netns::Netns;
 
-/// Interval of the periodic firewall check. The kernel's older iptables tables send no notifications.
+/// Interval of the periodic check. The kernel's older iptables tables and most parameters send no notifications.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Shortest time between two checks, however much changes.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -113,6 +113,7 @@ pub async fn run(inner: &Arc<Inner>, stop: CancellationToken) {
                 // Failures are logged there.
                 let _ = blocking(move || {
                     inner.open_firewalls();
+                    inner.restore_parameters(true);
                     Ok::<_, NetworkError>(())
                 })
                 .await;
@@ -237,6 +238,7 @@ impl Inner {
             let inner = self.clone();
             let synced = blocking(move || {
                 let synced = inner.sync_node();
+                inner.restore_parameters(false);
                 inner.open_firewalls();
                 synced
             });
@@ -265,6 +267,27 @@ impl Inner {
     /// Allows the traffic of our links in the host's firewalls.
     pub(super) fn open_firewalls(&self) {
         lock(&self.firewalls).allow(&self.netns, &self.config.names(), &self.own_names());
+    }
+
+    /// `sysctl --system` and udev set the parameters of all links. Those of task links matter only for clients on
+    /// 127.0.0.1, and are too many to be read after each change.
+    fn restore_parameters(&self, with_tasks: bool) {
+        let names = self.config.names();
+        let mut wanted = sysctl::of_link(&names.mesh(), &sysctl::MESH_LINK);
+        wanted
+            .extend(sysctl::NODE.into_iter().chain([sysctl::ANY_WINDOW]).map(|(name, value)| (name.to_owned(), value)));
+        let state = self.state();
+        wanted.extend(state.bridges.values().flat_map(|bridge| sysctl::of_link(&bridge.link(&names), &sysctl::BRIDGE)));
+        if with_tasks {
+            let links = state.records.values().map(|record| names.task_link(record.slot));
+            wanted.extend(links.flat_map(|link| sysctl::of_link(&link, &sysctl::TASK_LINK)));
+        }
+        drop(state);
+        match sysctl::restore(&self.netns, wanted) {
+            Ok(restored) if restored.is_empty() => {}
+            Ok(restored) => tracing::info!(parameters = ?restored, "restored kernel parameters"),
+            Err(error) => tracing::warn!(%error, "cannot restore a kernel parameter"),
+        }
     }
 
     fn restore_switches(&self, changed: &BTreeSet<NetworkId>) -> Result<(), NetworkError> {

@@ -112,7 +112,7 @@ pub async fn run(config: NetdConfig) -> Result<(), NetdError> {
     Ok(())
 }
 
-/// Each sandbox needs two file descriptors, and each stream and each forwarded query one more.
+/// Each sandbox needs four file descriptors, and each stream and each forwarded query one more.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -70,6 +70,13 @@ impl Requests {
     /// Adds or replaces a route in a table (254 is the main one).
     pub fn replace_route(&mut self, to: impl Into<IpNet>, via: Via, table: u32) -> &mut Self {
         let message = route(to.into(), via, table);
+        self.push(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_REPLACE, NO_ERROR)
+    }
+
+    /// Adds or replaces a route whose packets have at most `mtu` bytes.
+    pub fn replace_route_with_mtu(&mut self, to: IpNet, via: Via, table: u32, mtu: u32) -> &mut Self {
+        let mut message = route(to, via, table);
+        message.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
         self.push(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_REPLACE, NO_ERROR)
     }
 

@@ -163,6 +163,16 @@ pub enum Expr {
     },
     /// Changes the source to an address of the outgoing link.
     Masquerade,
+    /// Loads whether the packet's socket is transparent, or ends the rule if it has none.
+    SocketIsTransparent {
+        dreg: Reg,
+    },
+    /// Gives the packet, unchanged, to the transparent socket with this address and port, if there is one.
+    Tproxy {
+        ip: Ip,
+        addr: Reg,
+        port: Reg,
+    },
     /// Loads the route type of the source or destination address (`RTN_LOCAL` is 2).
     AddressType {
         of_source: bool,
@@ -296,6 +306,15 @@ impl Expr {
                 reg(a, 3, *addr);
             }),
             Self::Masquerade => expr(out, "masq", |_| ()),
+            Self::SocketIsTransparent { dreg } => expr(out, "socket", |a| {
+                a.u32(1, 0);
+                reg(a, 2, *dreg);
+            }),
+            Self::Tproxy { ip, addr, port } => expr(out, "tproxy", |a| {
+                a.u32(1, ip.family() as u32);
+                reg(a, 2, *addr);
+                reg(a, 3, *port);
+            }),
             Self::AddressType { of_source, dreg } => expr(out, "fib", |a| {
                 reg(a, 1, *dreg);
                 a.u32(2, 3).u32(3, if *of_source { 1 } else { 2 });

@@ -353,6 +353,27 @@ impl Rule {
         ])
     }
 
+    /// Changes the destination to a fixed address with the rule's IP version.
+    pub fn destination_becomes(self, address: IpAddr) -> Self {
+        let ip = self.ip;
+        self.with([Expr::Immediate { dreg: 0, data: octets(address) }, Expr::Dnat { ip, addr: 0, port: None }])
+    }
+
+    /// An ordinary socket would receive the packet.
+    pub fn has_socket(self) -> Self {
+        self.with([Expr::SocketIsTransparent { dreg: 0 }, Expr::Cmp { sreg: 0, equal: true, data: vec![0] }])
+    }
+
+    /// Gives the packet to a transparent socket.
+    pub fn divert_to(self, address: IpAddr, port: u16) -> Self {
+        let (ip, after) = (self.ip, self.ip.registers());
+        self.with([
+            Expr::Immediate { dreg: 0, data: octets(address) },
+            Expr::Immediate { dreg: after, data: port.to_be_bytes().to_vec() },
+            Expr::Tproxy { ip, addr: 0, port: after },
+        ])
+    }
+
     /// Changes the destination to the address that the map contains for it and a random number less than `below`.
     pub fn balance_by_destination(self, map: &str, below: u32) -> Self {
         let ip = self.ip;

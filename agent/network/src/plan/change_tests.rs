@@ -176,7 +176,7 @@ fn serving(view: &NetworkView) -> TaskAddresses {
 proptest! {
     #[test]
     fn patches_for_peers_give_the_tables_of_a_full_plan(rounds in prop::collection::vec(steps(), 1..8)) {
-        let facts_of = |view: &NetworkView| NodeFacts {
+        let facts_of = |view: &NetworkView| NodeFacts { mesh_replies: crate::config::MeshReplies::EgressHook,
             peers: peers::underlays(view, Some(HERE)),
             ipv4_only: peers::ipv4_only(view),
             mesh: true,

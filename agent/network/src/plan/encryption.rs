@@ -246,6 +246,7 @@ pub(crate) mod tests {
             state_dir: "/state".into(),
             run_dir: "/run".into(),
             vxlan_port: 4789,
+            mesh_replies: crate::config::MeshReplies::EgressHook,
             wireguard_port: 51821,
             prefix: "sk".into(),
             bridge_subnet: None,

@@ -89,7 +89,7 @@ prop_compose! {
             routed: false,
         };
         let published = |(port, (target, tasks)): ((Protocol, u16), (_, Vec<Ipv4Addr>))| ((port.0, port.1, None), Arc::new(Published { target, twins: tasks.clone(), tasks }));
-        NodeFacts {
+NodeFacts { mesh_replies: crate::config::MeshReplies::EgressHook,
 api: None,
             names: LinkNames::new("sk"),
             vxlan_ports: BTreeSet::from([4789]),

@@ -16,6 +16,7 @@ pub mod peers;
 pub mod pods;
 pub mod ranges;
 pub mod reachability;
+pub mod relay;
 pub mod released_addresses;
 pub mod senders;
 pub mod vip;

@@ -21,8 +21,8 @@ use super::ingress::{self, Ingress};
 use super::peers::{self, MeshPeers};
 use super::senders::{self, MulticastPolicy};
 use crate::config::{
-    BRIDGE_GROUP, LOOPBACK_TWIN, LinkNames, MESH_GROUP, MESH_MARK, MESH_MASK, PORT_GROUP, PUBLISHED_MARK, TASK_GROUP,
-    Underlay, twin, twins,
+    BRIDGE_GROUP, LOOPBACK_TWIN, LinkNames, MESH_GROUP, MESH_MARK, MESH_MASK, MeshReplies, PORT_GROUP, PUBLISHED_MARK,
+    TASK_GROUP, Underlay, twin, twins,
 };
 use crate::nft::frame::PortKey;
 use crate::nft::patch::TablePatch;
@@ -39,7 +39,7 @@ const DSTNAT: i32 = -100;
 const FILTER: i32 = 0;
 const SRCNAT: i32 = 100;
 /// TCP's SYN flag.
-const SYN: u8 = 2;
+pub(super) const SYN: u8 = 2;
 /// The set of each task's address as both source and destination.
 const SELVES: &str = "selves";
 
@@ -55,6 +55,7 @@ pub struct NodeFacts {
     pub api: Option<Ipv4Net>,
     /// Whether the mesh link exists.
     pub mesh: bool,
+    pub mesh_replies: MeshReplies,
     /// Whether the node supports IPv6 for its sandboxes.
     pub ipv6: bool,
     /// Underlay addresses of the other nodes, by cluster index.
@@ -156,7 +157,7 @@ pub fn node_tables(facts: &NodeFacts) -> Vec<Table> {
     if facts.ipv6 {
         tables.push(ip_table(Ip::V6, facts));
     }
-    if facts.mesh {
+    if facts.mesh && facts.mesh_replies == MeshReplies::EgressHook {
         tables.push(mesh_table(facts));
     }
     tables
@@ -258,6 +259,15 @@ fn ip_table(ip: Ip, facts: &NodeFacts) -> Table {
         // before.
         let rules = vec![Rule::of(ip).destination(IpNet::from(IpAddr::V6(LOOPBACK_TWIN))).drop()];
         table.base("loopback", Kind::Filter, Hook::Prerouting, FILTER, rules);
+    }
+    if facts.mesh_replies == MeshReplies::Routes {
+        table.base(
+            "unmark",
+            Kind::Filter,
+            Hook::Postrouting,
+            MANGLE,
+            vec![Rule::of(ip).oif_group(MESH_GROUP).clear_mark()],
+        );
     }
     table.base("source", Kind::Nat, Hook::Postrouting, SRCNAT, source_rules(ip, facts, &mesh, loopback));
     ingress::add_to(&mut table, ip, &facts.ingress);

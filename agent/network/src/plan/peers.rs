@@ -83,10 +83,15 @@ impl MeshPeer {
         })
     }
 
+    /// The mark of connections that entered at it.
+    pub fn mark(self) -> u32 {
+        MESH_MARK | u32::from(self.index)
+    }
+
     /// Its elements in the node's table of this family: set, key and value.
     pub fn elements(self, family: Family) -> Vec<(&'static str, Vec<u8>, Value)> {
         let mac = Mac::of_node(self.index).0.to_vec();
-        let mark = (MESH_MARK | u32::from(self.index)).to_ne_bytes().to_vec();
+        let mark = self.mark().to_ne_bytes().to_vec();
         let address = match family {
             Family::Netdev => return vec![(NODES, mark, Value::Bytes(mac))],
             Family::Ipv4 => self.underlay.v4.map(IpAddr::V4),

@@ -14,8 +14,8 @@ use tokio::io::unix::AsyncFd;
 use super::netns::Netns;
 
 /// Multicast groups of rtnetlink (include/uapi/linux/rtnetlink.h): links, neighbours, and addresses, routes and rules
-/// of both IP versions.
-const ROUTE_GROUPS: u32 = 0x1 | 0x4 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 0x4_0000;
+/// of both IP versions, and the main parameters of IPv4 (`RTNLGRP_IPV4_NETCONF`).
+const ROUTE_GROUPS: u32 = 0x1 | 0x4 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400 | 0x4_0000 | 0x80_0000;
 /// Multicast group of nf_tables (`NFNLGRP_NFTABLES` is 7).
 const NFTABLES_GROUP: u32 = 1 << 6;
 /// Multicast groups of rtnetlink: links, and addresses and routes of both IP versions.

@@ -10,5 +10,6 @@ pub mod detach;
 pub mod neighbours;
 pub mod netlink;
 pub mod netns;
+pub mod transparent;
 
 pub use skep_io::fds;

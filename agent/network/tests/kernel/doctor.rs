@@ -47,7 +47,7 @@ async fn one_node(folder: &Path, exe: &Path) -> (World, NetworkId, skep_network:
     (w, net, a, served)
 }
 
-fn netd() -> std::path::PathBuf {
+pub fn netd() -> std::path::PathBuf {
     let test = std::env::current_exe().unwrap();
     test.parent().unwrap().parent().unwrap().join("examples/netd")
 }

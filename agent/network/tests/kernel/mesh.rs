@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_network::config::MeshReplies;
 use skep_network::{BridgeAttachment, HostPort, SandboxId, SandboxSpec};
 use skep_proto::model::TaskId;
 use skep_proto::model::service::Protocol;
@@ -11,7 +12,10 @@ use crate::world::{self, CLIENT, World, ask_tcp, ask_udp, run, serve_tcp, serve_
 
 /// Three nodes, and a service on port 8080 with one task on the second node.
 async fn world() -> World {
-    let mut w = World::new(3);
+    with_service(World::new(3)).await
+}
+
+async fn with_service(mut w: World) -> World {
     let net = w.network(1);
     let ports = [(Protocol::Tcp, 8080, 80), (Protocol::Udp, 8080, 80)];
     let service = w.service(1, net, "10.0.1.200/24", &ports);
@@ -211,4 +215,47 @@ async fn an_early_udp_client_reaches_the_service_once_it_exists() {
     serve_udp(&task.netns, 80, "b");
     w.apply().await;
     world::eventually("an answer", || ask() == Some(format!("b {CLIENT}")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn replies_find_their_entry_node_without_an_egress_hook() {
+    let mut w = World::new(3);
+    w.nodes[1].config.mesh_replies = MeshReplies::Routes;
+    w.restart(1);
+    let mut w = with_service(w).await;
+    let enter = format!("nsenter --net={}", w.nodes[1].netns.display());
+    run(&format!("! {enter} nft list tables | grep netdev && {enter} ip rule del priority 5099"));
+    w.restart(1);
+    w.apply().await;
+    for (node, number) in w.nodes.iter().zip(1..) {
+        assert_eq!(ask_tcp(&w.hub(), &format!("{}:8080", node.address)).unwrap(), format!("b {CLIENT}"));
+        assert_eq!(
+            ask_udp(&w.hub(), &format!("[{}]:8080", world::node6(number))).unwrap(),
+            format!("b {}", world::CLIENT6)
+        );
+    }
+    let rules = || run(&format!("{enter} ip rule; {enter} ip -6 rule")).matches("5099:").count();
+    w.view.peers.remove(&w.nodes[2].id);
+    w.nodes[1].network.apply(w.view.clone().into()).await.unwrap();
+    assert_eq!(rules(), 2);
+    w.nodes[1].network.leave().await.unwrap();
+    assert_eq!(rules(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn a_strict_reverse_path_filter_is_undone() {
+    let w = world().await;
+    let (network, stop) = (w.nodes[1].network.clone(), tokio_util::sync::CancellationToken::new());
+    let _stop = stop.clone().drop_guard();
+    tokio::spawn(async move { network.watch(stop).await });
+    // The second time is after the watch's first check.
+    for _ in 0..2 {
+        run(&format!(
+            "nsenter --net={} sh -c 'echo 1 | tee /proc/sys/net/ipv4/conf/*/rp_filter'",
+            w.nodes[1].netns.display()
+        ));
+        world::eventually("the mesh works", || ask_tcp(&w.hub(), "10.99.0.11:8080").is_ok());
+    }
 }

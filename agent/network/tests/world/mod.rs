@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use skep_network::config::DefaultBridge;
+use skep_network::config::{DefaultBridge, MeshReplies};
 use skep_network::{
     BridgeSpec, Config, FakeNetd, NodeIdentity, NodeNetwork, OverlayAttachment, SandboxId, SandboxSpec,
 };
@@ -93,6 +93,7 @@ impl World {
                 state_dir: world.folder.path().join(format!("n{number}")),
                 run_dir: world.folder.path().join(format!("r{number}")),
                 vxlan_port: 4789,
+                mesh_replies: MeshReplies::for_this_kernel(),
                 wireguard_port: 51820,
                 prefix: "skep".into(),
                 bridge_subnet: Some("172.17.0.0/16".parse().unwrap()),

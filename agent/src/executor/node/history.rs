@@ -40,19 +40,33 @@ impl NodeExecutor {
             (state.exit_code != 0).then_some((state.finished_at?, index))
         };
         let culprit = containers.iter().enumerate().filter_map(failed_at).min().map_or(0, |(_, index)| index);
+        let health_output = match status.reason {
+            Some(Reason::Unhealthy { .. }) => {
+                containers.iter().find_map(|id| self.failed_check(*id)).unwrap_or_default()
+            }
+            _ => String::new(),
+        };
         let failure = Failure {
             origin: origin(unit, self.node, culprit),
             at: status.at,
-            reason: status.reason.clone().unwrap_or_else(|| Reason::other("it ended")),
+            reason: status.reason.clone().unwrap_or_else(|| Reason::other("it ended with exit code 0")),
             exit_code: status.exit_code,
             is_restart: !status.state.is_terminal(),
+            health_output,
             lines: Vec::new(),
             repeats: 0,
         };
         self.record(failure, &containers).await;
     }
 
-    /// The end of a container that is restarted in place, unless it was a success. `probe` is why its probe failed.
+    fn failed_check(&self, id: ContainerId) -> Option<String> {
+        let probes = self.runner.containers.inspect(id).ok()?.health?.log;
+        // The stop of the container may have killed the last one.
+        let probe = probes.into_iter().rfind(|probe| probe.exit_code != 0 && !probe.output.trim().is_empty())?;
+        Some(probe.output.trim().to_owned())
+    }
+
+    /// The end of a container that is restarted in place. `probe` is why its probe failed.
     pub(super) async fn record_restart(&self, unit: &TaskUnit, index: usize, run: ContainerRun, probe: Option<String>) {
         let ContainerRun { exit_code, is_out_of_memory, finished_at, .. } = run;
         let reason = match probe {
@@ -60,7 +74,7 @@ impl NodeExecutor {
             None if exit_code != 0 || is_out_of_memory => {
                 Reason::Exited { exit_code, is_out_of_memory, detail: String::new() }
             }
-            None => return,
+            None => Reason::other("it ended with exit code 0"),
         };
         let failure = Failure {
             origin: origin(unit, self.node, index),
@@ -68,6 +82,7 @@ impl NodeExecutor {
             reason,
             exit_code: Some(exit_code),
             is_restart: true,
+            health_output: String::new(),
             lines: Vec::new(),
             repeats: 0,
         };

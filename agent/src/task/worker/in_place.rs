@@ -68,10 +68,18 @@ impl Worker {
             Containers::Absent | Containers::Created | Containers::Ended(_) => {}
         }
         let status = self.run_status();
-        if let Some((pod, _)) = &status
+        if let Some((pod, reason)) = &status
             && status != self.runs.published
         {
             self.runs.was_ready |= pod.phase == PodPhase::Ready;
+            // A container that is recycled has its end recorded instead.
+            if pod.phase == PodPhase::Unready
+                && matches!(reason, Some(Reason::Unhealthy { .. }))
+                && step::step(&self.situation) == Step::Wait
+            {
+                let failure = TaskStatus { at: (self.deps.clock)(), reason: reason.clone(), ..self.status.clone() };
+                self.deps.executor.record_failure(&self.unit, &failure).await;
+            }
             self.runs.published = status;
             self.publish();
         }
@@ -87,10 +95,8 @@ impl Worker {
         self.runs.due = Some(Instant::now() + self.runs.pause);
         let reason = step::reason_of_end(&self.situation, exit);
         self.runs.last = Some((run, reason.clone()));
-        if reason.is_some() {
-            let status = TaskStatus { at: run.finished_at, reason, exit_code: Some(exit.code), ..self.status.clone() };
-            self.deps.executor.record_failure(&self.unit, &status).await;
-        }
+        let status = TaskStatus { at: run.finished_at, reason, exit_code: Some(exit.code), ..self.status.clone() };
+        self.deps.executor.record_failure(&self.unit, &status).await;
     }
 
     fn run_until_now(&self, exit: &Exit) -> ContainerRun {

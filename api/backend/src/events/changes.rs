@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use skep_proto::model::Timestamp;
 
-use super::Event;
+use super::{Event, EventKind};
 
 const DAYS: u64 = 90;
 const DAY_MS: u64 = 86_400_000;
@@ -35,6 +35,7 @@ pub struct ChangeQuery {
     pub until: Timestamp,
     /// The beginning of the object's name.
     pub name: String,
+    pub kind: Option<EventKind>,
 }
 
 impl ChangeFiles {
@@ -65,6 +66,11 @@ impl ChangeFiles {
             (query.since..=query.until).contains(&event.at)
                 && event.attributes.get("name").map_or("", String::as_str).starts_with(&query.name)
         };
+        // The kind is a line's first field, so the other lines need not be decoded.
+        let start = match query.kind {
+            Some(kind) => format!("{{\"kind\":{}", serde_json::to_string(&kind)?),
+            None => String::new(),
+        };
         let mut found = VecDeque::<Event>::new();
         for (day, _) in self.days()? {
             if !(query.since.0 / DAY_MS..=query.until.0 / DAY_MS).contains(&day) {
@@ -76,7 +82,9 @@ impl ChangeFiles {
             };
             // After a restart, a manager may apply more of its log again than it has recent events.
             let mut seen = std::collections::BTreeSet::new();
-            let lines = lines.split(|byte| *byte == b'\n').filter(|line| seen.insert(*line));
+            let lines = lines
+                .split(|byte| *byte == b'\n')
+                .filter(|line| line.starts_with(start.as_bytes()) && seen.insert(*line));
             for event in lines.flat_map(Event::from_lines).filter(is_wanted) {
                 if found.len() == MAX_CHANGES {
                     found.pop_front();

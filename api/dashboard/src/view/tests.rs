@@ -62,6 +62,7 @@ fn past(snapshot: &Snapshot) -> stack::Past {
         reason: Reason::other(BOLD),
         exit_code: Some(3),
         is_restart: false,
+        health_output: String::new(),
         lines: vec![BOLD.into()],
         repeats: 0,
     };

@@ -147,4 +147,10 @@ mod tests {
         let actions = json!([{"Action": "exec_start: psql -W x"}, {"Action": "health_status: healthy"}]);
         assert_eq!(show("Event", actions), json!([{"Action": "exec_start"}, {"Action": "health_status: healthy"}]));
     }
+
+    #[test]
+    fn a_failure_lacks_the_output_of_its_health_check() {
+        let failures = json!({"Failures": [{"Lines": ["a"], "HealthOutput": "x"}]});
+        assert_eq!(show("TaskFailures", failures), json!({"Failures": [{"Lines": ["a"]}]}));
+    }
 }

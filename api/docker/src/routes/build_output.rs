@@ -105,7 +105,10 @@ impl Line {
 fn classic_text(error: &BuildError) -> String {
     let command = error.text.strip_prefix("process \"").and_then(|text| text.rsplit_once("\" did not complete"));
     match (command, error.exit_code) {
-        (Some((command, _)), Some(code)) => format!("The command '{command}' returned a non-zero code: {code}"),
+        (Some((command, rest)), Some(code)) => {
+            let cause = rest.split_once(&format!("exit code: {code}")).map_or("", |(_, cause)| cause);
+            format!("The command '{command}' returned a non-zero code: {code}{cause}")
+        }
         _ => error.text.clone(),
     }
 }

@@ -128,7 +128,7 @@ async fn changes(State(app): State<App>, Query(query): Query<ChangesQuery>) -> R
     times.check().map_err(ApiError::bad_request)?;
     let [since, until] =
         [times.since.unwrap_or(0), times.until.unwrap_or(u64::MAX)].map(|at| Timestamp(at / 1_000_000));
-    let events = app.control()?.changes(ChangeQuery { since, until, name: query.name }).await;
+    let events = app.control()?.changes(ChangeQuery { since, until, name: query.name, kind: None }).await;
     let events = events.map_err(|error| ApiError::bad_gateway(format!("the changes cannot be read: {error}")))?;
     Ok(Json(Changes::of(events)))
 }

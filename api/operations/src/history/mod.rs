@@ -4,6 +4,7 @@
 mod earlier;
 mod merge;
 mod node_logs;
+mod removed;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,12 +42,14 @@ impl Backend {
         let left = query.until.map(|until| Timestamp(until / 1_000_000).since((self.clock)()));
         query.follow &= left.is_none_or(|left| !left.is_zero());
         let (follow, tail, backend) = (query.follow, query.tail, self.clone());
+        let removed =
+            stream::once(removed::nodes(self.clone(), query.since)).flat_map(stream::iter).map(LogBatch::lacking);
         let permits = Arc::new(Semaphore::new(PARALLEL));
         let feed = move |node: Arc<Node>| NodeLogs::start(backend.clone(), node, query.clone(), Arc::clone(&permits));
         let known = BTreeSet::from_iter(nodes.iter().map(|node| node.id));
         let feeds = nodes.into_iter().map(&feed).collect();
         if !follow {
-            return Ok(merge::by_time(feeds, tail, None));
+            return Ok(removed.chain(merge::by_time(feeds, tail, None)).boxed());
         }
         let joined = stream::unfold((self.clone(), known), |(backend, mut known)| async {
             tokio::time::sleep(RETRY).await;
@@ -54,7 +57,7 @@ impl Backend {
             nodes.retain(|node| node.state == NodeState::Ready && known.insert(node.id));
             Some((stream::iter(nodes), (backend, known)))
         });
-        let batches = merge::by_time(feeds, tail, Some(joined.flatten().map(feed).boxed()));
+        let batches = removed.chain(merge::by_time(feeds, tail, Some(joined.flatten().map(feed).boxed()))).boxed();
         Ok(match left {
             // The last lines need a moment to arrive.
             Some(left) => batches.take_until(tokio::time::sleep(left.saturating_add(RETRY))).boxed(),
@@ -88,6 +91,7 @@ impl Backend {
                 Err(error) => all.missing.push(missing(Some(&*state), &node, query, &error)),
             }
         }
+        all.missing.extend(removed::nodes(self.clone(), query.since).await);
         all.missing.sort_by(|a, b| a.node.cmp(&b.node));
         Ok(all)
     }
@@ -113,6 +117,7 @@ impl Backend {
                 Err(error) => all.missing.push(missing(Some(&*state), &node, query, &error)),
             }
         }
+        all.missing.extend(removed::nodes(self.clone(), query.since).await);
         all.missing.sort_by(|a, b| a.node.cmp(&b.node));
         Ok(all)
     }

@@ -25,7 +25,8 @@ use skep_operations::{Backend, BackendError};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks whose newest result replaces the one that a node has reported.
-const LEVELS: [Code; 4] = [Code::NodeStorageLow, Code::NodeInodesLow, Code::NodeMemoryLow, Code::NodeClockSkewed];
+const LEVELS: [Code; 5] =
+    [Code::NodeProcessesLow, Code::NodeStorageLow, Code::NodeInodesLow, Code::NodeMemoryLow, Code::NodeClockSkewed];
 
 /// A node's report, with the manager's clock before and after the request, in milliseconds.
 struct Answer {
@@ -98,6 +99,10 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
         diagnosis.findings = current_findings(backend).await?;
         let Diagnosis { nodes, findings, .. } = &mut diagnosis;
         findings.retain(|finding| !repeats_checks(finding, nodes));
+        if unasked == 0 {
+            // Each pair of nodes was just probed.
+            findings.retain(|finding| !matches!(finding.code, Code::NodeTunnelClosed | Code::NodeMtuLowered));
+        }
     }
     merge_checks_of_down_nodes(&mut diagnosis);
     Ok(diagnosis)

@@ -32,14 +32,14 @@ pub fn end_of(task: &Task) -> String {
     match (&task.status.reason, exit_code) {
         (Some(reason), _) if reason.is_out_of_memory() => "out of memory".into(),
         (Some(Reason::NotListening { port, .. }), _) => format!("nothing listened on port {port}"),
+        (Some(Reason::Unhealthy { detail, .. }), _) if detail.is_empty() => "unhealthy container".into(),
+        (Some(Reason::Unhealthy { detail, .. }), _) => format!("unhealthy container: {detail}"),
         (_, Some(137)) => "killed (exit code 137)".into(),
         (Some(Reason::Exited { detail, .. }), Some(code)) if code != 0 && !detail.is_empty() => {
             format!("exit code {code}, {}", legacy::without_runtime_steps(detail))
         }
         (_, Some(code)) if code != 0 => format!("exit code {code}"),
         (Some(Reason::StartFailed { detail, .. }), _) => legacy::without_runtime_steps(detail).to_owned(),
-        (Some(Reason::Unhealthy { detail, .. }), _) if detail.is_empty() => "unhealthy container".into(),
-        (Some(Reason::Unhealthy { detail, .. }), _) => format!("unhealthy container: {detail}"),
         (Some(reason), _) => reason.to_string(),
         (None, _) => "it ended".into(),
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::model::doctor::Outcome;
+use skep_proto::model::doctor::{Outcome, PATH_MTU, TUNNEL};
 use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 use skep_proto::model::node::NodeProblem;
 
@@ -12,11 +12,14 @@ use crate::overview::{NodeOverview, Overview};
 use skep_proto::quantity::count;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
-    let mut by_check: BTreeMap<(&str, bool), Vec<(&NodeOverview, &NodeProblem)>> = BTreeMap::new();
+    let mut by_check: BTreeMap<(&str, bool), Vec<(&NodeOverview, NodeProblem)>> = BTreeMap::new();
     // What a lost node reported last may be over.
     for node in overview.nodes.iter().filter(|node| node.is_ready()) {
         for problem in node.node.description.problems() {
-            by_check.entry((&problem.check, problem.failed)).or_default().push((node, problem));
+            by_check
+                .entry((&problem.check, problem.failed))
+                .or_default()
+                .extend(current(overview, problem).map(|problem| (node, problem)));
         }
     }
     let mut found: Vec<Finding> = overview.nodes.iter().filter(|node| lags(node)).map(lagging).collect();
@@ -24,14 +27,26 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         if problems.len() > SINGLE {
             found.push(of_several(&problems));
         } else {
-            found.extend(problems.into_iter().map(|(node, problem)| of_node(node, problem)));
+            found.extend(problems.into_iter().map(|(node, problem)| of_node(node, &problem)));
         }
     }
     found
 }
 
-pub fn has_failed(node: &NodeOverview) -> bool {
-    lags(node) || (node.is_ready() && node.node.description.problems().iter().any(|problem| problem.failed))
+/// The problem with the names of its peers; `None` if all of them are away, which is another finding.
+fn current(overview: &Overview, problem: &NodeProblem) -> Option<NodeProblem> {
+    if problem.peers.is_empty() {
+        return Some(problem.clone());
+    }
+    let peers = problem.peers.iter().filter_map(|id| overview.node_of(*id));
+    let peers = Vec::from_iter(peers.filter(|peer| peer.is_ready() && !peer.node.is_shutting_down()));
+    (!peers.is_empty())
+        .then(|| NodeProblem { seen: format!("{} (to {})", problem.seen, list(&peers)), ..problem.clone() })
+}
+
+pub fn has_failed(overview: &Overview, node: &NodeOverview) -> bool {
+    let counts = |problem: &NodeProblem| problem.failed && current(overview, problem).is_some();
+    lags(node) || (node.is_ready() && node.node.description.problems().iter().any(counts))
 }
 
 /// A manager that does not answer is another finding.
@@ -45,6 +60,10 @@ pub fn code_of_check(name: &str) -> Code {
         "storage" => Code::NodeStorageLow,
         "inodes" => Code::NodeInodesLow,
         "memory" => Code::NodeMemoryLow,
+        "oom" => Code::NodeOutOfMemory,
+        "processes" => Code::NodeProcessesLow,
+        TUNNEL => Code::NodeTunnelClosed,
+        PATH_MTU => Code::NodeMtuLowered,
         "disk" => Code::NodeDiskSlow,
         "kernel" | "overlayfs" | "cgroups" => Code::NodeKernelUnsuitable,
         "clock" => Code::NodeClockSkewed,
@@ -57,7 +76,7 @@ pub fn code_of_check(name: &str) -> Code {
 }
 
 fn of_node(node: &NodeOverview, problem: &NodeProblem) -> Finding {
-    let NodeProblem { check, failed, seen, advice } = problem;
+    let NodeProblem { check, failed, seen, advice, peers: _ } = problem;
     let is_full = node.node.description.health.as_ref().is_some_and(|health| health.disk_full);
     let is_about_disk = matches!(check.as_str(), "storage" | "inodes");
     Finding {
@@ -72,8 +91,8 @@ fn of_node(node: &NodeOverview, problem: &NodeProblem) -> Finding {
 }
 
 /// One finding for the same problem on many nodes.
-fn of_several(problems: &[(&NodeOverview, &NodeProblem)]) -> Finding {
-    let (node, first) = problems[0];
+fn of_several(problems: &[(&NodeOverview, NodeProblem)]) -> Finding {
+    let (node, first) = &problems[0];
     let nodes: Vec<&NodeOverview> = problems.iter().map(|(node, _)| *node).collect();
     Finding {
         object: Object::Cluster,
@@ -107,7 +126,13 @@ mod tests {
 
     fn fill(world: &mut World, node: &str) {
         let seen = "0 B of 8 GiB are free".into();
-        let problems = vec![NodeProblem { check: "storage".into(), failed: true, seen, advice: "prune".into() }];
+        let problems = vec![NodeProblem {
+            check: "storage".into(),
+            failed: true,
+            seen,
+            advice: "prune".into(),
+            peers: Vec::new(),
+        }];
         world.node(node).description.health = Some(NodeHealth { problems, disk_full: true, ..NodeHealth::default() });
     }
 
@@ -133,5 +158,16 @@ mod tests {
             found.iter().map(|finding| finding.problem.as_str()).collect::<Vec<_>>(),
             ["2 of 3 managers are reachable, no further one may fail", "Manager m3 lags behind the leader"]
         );
+    }
+
+    #[test]
+    fn a_closed_tunnel_counts_only_while_its_other_end_is_ready() {
+        let mut world = World::new(&["m1", "w1"]);
+        let (seen, peers) = ("closed".into(), vec![world.node("w1").id]);
+        let problems = vec![NodeProblem { check: TUNNEL.into(), failed: true, seen, advice: String::new(), peers }];
+        world.node("m1").description.health = Some(NodeHealth { problems, ..NodeHealth::default() });
+        assert_eq!(find(&world.overview())[0].headline(), "Node m1, tunnel: closed (to w1) [NodeTunnelClosed]");
+        world.node("w1").state = skep_proto::model::NodeState::Down;
+        assert_eq!(find(&world.overview()), []);
     }
 }

@@ -8,7 +8,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::quantity::count;
 
 use super::failure::summary;
-use super::services::{has_other_task_spec, rollback};
+use super::services::{has_other_task_spec, more_memory, rollback};
 use super::{Outputs, about_service, outage};
 use crate::overview::{Condition, Overview, ServiceOverview};
 
@@ -32,8 +32,11 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
     };
     let mut advice = Vec::from_iter(has_other_task_spec(service).then(|| rollback(name)));
     if status.last_crash().is_some_and(|run| run.is_out_of_memory) {
-        let raise = format!("docker service update --limit-memory 512M {}", quote(name));
-        advice.push(Advice::command("Raise its memory limit", raise));
+        advice.push(more_memory(service));
+    }
+    if code == Code::ServiceUnhealthy {
+        advice
+            .push(Advice::command("See what the check has printed", format!("skep service failures {}", quote(name))));
     }
     advice.push(Advice::logs(name));
     let node = task.node.and_then(|id| overview.node_of(id));

@@ -13,7 +13,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, about_service, dependencies, in_place, outage, placement, routes, volumes};
+use super::{Outputs, about_service, dependencies, in_place, outage, placement, restarts, routes, volumes};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -29,6 +29,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         in_place::find(overview, service, outputs).or_else(|| failing(overview, service, outputs)),
         dependencies::find(overview, service),
         outage_or_update(outage, stopped_update(overview, service)),
+        restarts::find(overview, service),
     ];
     // The first of the worst, so that a warning hides no failure.
     let mut found = candidates.into_iter().flatten().min_by_key(|finding| Reverse(finding.outcome))?;
@@ -173,8 +174,7 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
         (Code::ServiceCannotStart, format!("{name} cannot start: {}", last.status.error()), String::new())
     } else {
         if reason.is_some_and(Reason::is_out_of_memory) {
-            let raise = format!("docker service update --limit-memory 512M {word}");
-            advice.push(Advice::command("Raise its memory limit", raise));
+            advice.push(more_memory(service));
         }
         advice.push(Advice::logs(name));
         let end = summary(last);
@@ -195,6 +195,17 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
         since: first,
         ..about_service(code, service)
     })
+}
+
+/// For a service that was killed for lack of memory.
+pub fn more_memory(service: &ServiceOverview) -> Advice {
+    match service.service.spec.task.resources.limits.as_ref().map_or(0, |limits| limits.memory >> 20) {
+        ..=0 => Advice::command("It has no limit, so its node has run out of memory: see what uses it", "skep doctor"),
+        mib => Advice::command(
+            "Raise its memory limit",
+            format!("docker service update --limit-memory {}M {}", 2 * mib, quote(service.name())),
+        ),
+    }
 }
 
 pub fn rollback(service: &str) -> Advice {

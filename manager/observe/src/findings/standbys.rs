@@ -1,5 +1,7 @@
 //! Findings about standby copies, and about failovers and restores that have failed.
 
+use std::collections::BTreeMap;
+
 use skep_proto::command_line::quote;
 use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
 use skep_proto::model::ClusterVolume;
@@ -10,10 +12,25 @@ use skep_proto::model::standby::Standby;
 use super::{about_volume, volumes};
 use crate::overview::{NodeOverview, Overview};
 
-pub fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
-    if !super::speaks_for_stack(overview, record) {
-        return Vec::new();
+/// The volumes of a protected stack share their standbys, so a problem that several have is one finding.
+pub fn find_all(overview: &Overview) -> Vec<Finding> {
+    let (mut found, mut shared) = (Vec::<Finding>::new(), BTreeMap::new());
+    for record in &overview.volumes {
+        for finding in find(overview, record) {
+            let key = record
+                .gathered_with()
+                .map(|stack| (stack, record.owner, finding.code.as_str().to_owned(), finding.outcome));
+            let position = key.map_or(found.len(), |key| *shared.entry(key).or_insert(found.len()));
+            match found.get_mut(position) {
+                Some(first) => first.affected.push(finding.object),
+                None => found.push(finding),
+            }
+        }
     }
+    found
+}
+
+fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     // Without its owner, no standby is placed or updated. An owner that is down has a finding of its own.
     let has_owner = overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
     let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
@@ -152,7 +169,9 @@ fn failed_recovery(overview: &Overview, record: &ClusterVolume) -> Option<Findin
 #[cfg(test)]
 mod tests {
     use skep_proto::model::NodeState;
+    use skep_proto::model::finding::Object;
     use skep_proto::model::recovery::{Origin, Recovery};
+    use skep_proto::model::volume::Inherited;
 
     use super::*;
     use crate::overview::testing::{Observed, World, failed_round, failure, volume};
@@ -239,5 +258,17 @@ mod tests {
         assert_eq!(codes(&world, &record), [Code::StandbyMissing]);
         world.nodes.remove(0);
         assert_eq!(codes(&world, &record), [Code::VolumeNodeRemoved]);
+    }
+
+    #[test]
+    fn the_volumes_of_a_stack_share_a_finding_that_names_them_all() {
+        let (mut world, mut record) = cluster();
+        world.node("w1").state = NodeState::Down;
+        record.inherited = Some(Inherited { stack: "shop".into(), labels: Default::default(), is_gathered: true });
+        let other = ClusterVolume { path: ClusterVolume::path("files", record.owner), ..record.clone() };
+        let mut overview = world.overview();
+        overview.volumes.extend([record.into(), other.into()]);
+        let [found] = &find_all(&overview)[..] else { panic!("there is not one finding") };
+        assert!(["data", "files"].into_iter().all(|name| found.concerns(&Object::Volume(name.into()))));
     }
 }

@@ -3,7 +3,7 @@
 use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
-use skep_proto::model::status::VolumeProblem;
+use skep_proto::model::status::{Filter, Rejections, VolumeProblem};
 use skep_proto::model::{Availability, ClusterVolume};
 
 use super::backups::span;
@@ -27,6 +27,11 @@ pub fn explain(overview: &Overview, volume: &str, problem: &VolumeProblem) -> Di
             (problem.to_string(), None, "skep starts no task on an empty or older copy of its volume.".into())
         }
     };
+    if let (Some(node), VolumeProblem::NodesUnsuitable { rejections, .. }) = (node, problem)
+        && node.is_available()
+    {
+        return on_unsuitable_node(volume, node, rejections, cause);
+    }
     let mut advice = Vec::new();
     let condition = match node {
         Some(node) if node.is_lost() => {
@@ -52,6 +57,21 @@ pub fn explain(overview: &Overview, volume: &str, problem: &VolumeProblem) -> Di
         Advice::command("Or give up the data, and start empty", format!("skep volume use {word} NODE --empty")),
     ]);
     Diagnosis { short: format!("its volume {volume} {place}{condition}"), cause, advice }
+}
+
+/// The data is sound and within reach, so no advice gives it up.
+fn on_unsuitable_node(volume: &str, node: &NodeOverview, rejections: &Rejections, cause: String) -> Diagnosis {
+    let name = node.name();
+    let (condition, first) = if rejections.has(Filter::Disk) {
+        let text = "Free space there, and the task starts by itself. See what uses it";
+        ("whose disk is full", Advice::command(text, format!("skep doctor --node {}", quote(name))))
+    } else if rejections.has(Filter::Resources) {
+        ("which cannot take it", Advice::text("Reserve less for this service, or for others on that node"))
+    } else {
+        ("which cannot take it", Advice::text("Change the service or the node, so that the scheduler accepts it"))
+    };
+    let advice = vec![first, Advice::command("Or move the volume", format!("skep volume move {} NODE", quote(volume)))];
+    Diagnosis { short: format!("its volume {volume} is on node {name}, {condition}"), cause, advice }
 }
 
 /// A task waits for the one node with the host paths of its group.
@@ -125,7 +145,7 @@ mod tests {
     use skep_proto::model::NodeState;
     use skep_proto::model::backup::{BackupHistory, SavedBackup};
     use skep_proto::model::standby::Standby;
-    use skep_proto::model::status::{NodeNames, Rejections};
+    use skep_proto::model::status::{FilterCount, NodeNames};
 
     use super::*;
     use crate::overview::testing::{Observed, World, volume};
@@ -168,5 +188,18 @@ mod tests {
         assert_eq!(commands(&record), ["", "skep volume failover data --node-is-off", restore]);
         record.is_leased = true;
         assert_eq!(commands(&record), ["", "skep volume failover data", restore]);
+    }
+
+    #[test]
+    fn a_full_disk_is_no_reason_to_give_up_data() {
+        let rejections =
+            Rejections { counts: vec![FilterCount { filter: Filter::Disk, nodes: 1, drivers: Vec::new() }] };
+        let problem = VolumeProblem::NodesUnsuitable { nodes: NodeNames::one("w1"), rejections, move_failure: None };
+        let found = explain(&World::new(&["m1", "w1"]).overview(), "data", &problem);
+        assert_eq!(found.short, "its volume data is on node w1, whose disk is full");
+        assert_eq!(
+            Vec::from_iter(found.advice.iter().map(|advice| &advice.command)),
+            ["skep doctor --node w1", "skep volume move data NODE"]
+        );
     }
 }

@@ -68,6 +68,14 @@ codes! {
         NodeInodesLow(Node, Cluster): "warning or failed",
         /// The check `memory`: little is available.
         NodeMemoryLow(Node, Cluster): "warning or failed",
+        /// The check `oom`: the kernel has killed a process of a task or a build in the last ten minutes.
+        NodeOutOfMemory(Node, Cluster): "failed; warning for a build, or at a task's own limit",
+        /// The check `processes`: a container or the node can start few more.
+        NodeProcessesLow(Node, Cluster): "warning or failed",
+        /// The check `tunnel`: nothing arrives from a node that is ready.
+        NodeTunnelClosed(Node, Cluster): "failed",
+        /// The check `path MTU`: the path to another node loses full-size packets, so the node sends smaller ones.
+        NodeMtuLowered(Node, Cluster): "warning",
         /// The check `disk`: flushes are [slow or hang](faults.md).
         NodeDiskSlow(Node, Cluster): "warning; failed if a flush hangs",
         /// The checks `kernel`, `overlayfs` and `cgroups`: the kernel lacks something that containers need.
@@ -103,6 +111,8 @@ codes! {
         ServiceCannotStart(Service): "failed",
         /// A task has failed, or tasks keep failing.
         ServiceCrashing(Service): "failed",
+        /// A container keeps ending with exit code 0, and is restarted each time.
+        ServiceRestarting(Service): "warning",
         /// A container fails its health check, and keeps running.
         ServiceUnhealthy(Service): "failed; warning while a task serves",
         /// Tasks have waited a minute for a condition of `depends_on`.

@@ -22,12 +22,15 @@ pub struct Failure {
     pub reason: Reason,
     #[serde(default)]
     pub exit_code: Option<i32>,
-    /// The container was restarted, and its task continued.
+    /// Its task continued. With an exit code, the container was restarted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_restart: bool,
     /// The last output, without line feeds.
     #[serde(default)]
     pub lines: Vec<String>,
+    /// What its health check printed last, if that failed. Viewers do not get it, so no search reads it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub health_output: String,
     /// Later failures of the same [kind](Self::kind) that are not listed.
     #[serde(default)]
     pub repeats: u64,
@@ -73,7 +76,10 @@ impl Failure {
     }
 
     fn size(&self) -> usize {
-        OVERHEAD + self.reason.to_string().len() + self.lines.iter().map(|line| line.len() + 3).sum::<usize>()
+        OVERHEAD
+            + self.health_output.len()
+            + self.reason.to_string().len()
+            + self.lines.iter().map(|line| line.len() + 3).sum::<usize>()
     }
 }
 
@@ -131,6 +137,7 @@ mod tests {
             reason: Reason::other(""),
             exit_code: Some(1),
             is_restart: false,
+            health_output: String::new(),
             lines: Vec::new(),
             repeats: 0,
         }

@@ -1,5 +1,8 @@
 //! The regular expression of `--grep`.
 
+use std::borrow::Cow;
+use std::sync::LazyLock;
+
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::text::printable;
@@ -9,7 +12,10 @@ const MAX_TEXT: usize = 1024;
 /// Bytes of its compiled form.
 const MAX_COMPILED: usize = 2 << 20;
 
-/// Matches single lines, in linear time.
+/// Control sequences of terminals, such as colours (ECMA-48, section 5.4).
+static ESCAPES: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\x1b\[[0-?]*[ -/]*[@-~]").expect("a test uses it"));
+
+/// Matches single lines as they were written, or as a terminal shows them, in linear time.
 #[derive(Debug, Clone)]
 pub struct Pattern {
     regex: Regex,
@@ -40,12 +46,29 @@ impl Pattern {
     /// The end of the line is not part of it.
     pub fn matches(&self, line: &[u8]) -> bool {
         let line = line.strip_suffix(b"\n").unwrap_or(line);
-        self.regex.is_match(line.strip_suffix(b"\r").unwrap_or(line))
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        self.regex.is_match(line)
+            || matches!(ESCAPES.replace_all(line, b""), Cow::Owned(shown) if self.regex.is_match(&shown))
     }
 
     /// An offset in the first line of `lines` that may match; `None` if none does. One search over many lines is much
     /// faster than one for each.
     pub fn candidate(&self, lines: &[u8]) -> Option<usize> {
-        if self.is_anchored { Some(0) } else { self.regex.find(lines).map(|found| found.start()) }
+        if self.is_anchored {
+            return Some(0);
+        }
+        [&self.regex, &ESCAPES].into_iter().filter_map(|regex| Some(regex.find(lines)?.start())).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_hide_no_match() {
+        let line = b"\x1b[1;31mERROR\x1b[0m: db\n";
+        let finds = |text| Pattern::new(text).is_ok_and(|one| one.candidate(line).is_some() && one.matches(line));
+        assert_eq!(["^ERROR: db$", "31mERROR", "ERROR: web"].map(finds), [true, true, false]);
     }
 }

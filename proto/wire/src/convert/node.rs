@@ -43,7 +43,7 @@ record!(NodeDescription {
 });
 record!(Listener { protocol, port, address, program });
 record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });
-record!(NodeProblem { check, failed, seen, advice });
+record!(NodeProblem { check, failed, seen, advice, peers });
 record!(WireGuard { port, key, next });
 record!(NodeTrust { roots, issuer });
 record!(ManagerMembership { raft_id, address });

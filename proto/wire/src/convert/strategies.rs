@@ -329,7 +329,7 @@ structs! {
     TransferPeer { node, index }
     TaskImage { reference, auth, pull }
     NodeHealth { problems, disk_full, certificate_expires, unready, host_answers }
-    NodeProblem { check, failed, seen, advice }
+    NodeProblem { check, failed, seen, advice, peers }
     WireGuard { port, key, next }
     NodeTrust { roots, issuer }
     ManagerMembership { raft_id, address }

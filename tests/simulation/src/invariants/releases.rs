@@ -44,7 +44,9 @@ impl Invariant for Releases {
     fn on_state(&mut self, world: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
         let has_failed = |task: &Task| {
             let is_cut_short = release::is_step(task.spec_version) && task.status.state != TaskState::Complete;
-            is_cut_short || matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
+            // A container that is restarted in place crashes without its task.
+            let has_crashed = task.in_place().is_some_and(|status| status.last_crash().is_some());
+            is_cut_short || has_crashed || matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
         };
         if state.tasks().any(|task| task.service_name.starts_with(STACK) && has_failed(task)) {
             self.last_failure = state.index();

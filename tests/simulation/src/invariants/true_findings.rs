@@ -122,8 +122,12 @@ impl Trouble {
             Self::MissingStandby { volume } => {
                 let is_of_standby =
                     matches!(finding.code, Code::StandbyMissing | Code::StandbyDown | Code::StandbyNotUpdated);
+                let records = world.state.iter().flat_map(|state| state.volumes_named(volume));
+                let mut stacks =
+                    records.filter_map(|record| Some(Object::Stack(record.inherited.as_ref()?.stack.clone())));
                 // Without the volume's own node, no standby can be made.
-                (is_of_standby && finding.object == Object::Volume(volume.clone()))
+                (is_of_standby && finding.concerns(&Object::Volume(volume.clone())))
+                    || (finding.code == Code::ProtectionIncomplete && stacks.any(|stack| finding.object == stack))
                     || reports_loss(finding, volume, world)
             }
         }

@@ -15,7 +15,7 @@ use skep_proto::model::network::INGRESS_VNI;
 use super::state::Bridge;
 use crate::config::{
     BRIDGE_GROUP, Config, IPV6_MIN_MTU, LinkNames, MESH_GROUP, MESH_MARK, MESH_MASK, MESH_RULE, MESH_TABLE,
-    mesh_next_hop, mesh_range, node_addresses, twin, twin_net, wireguard_range,
+    MeshReplies, mesh_next_hop, mesh_range, node_addresses, twin, twin_net, wireguard_range,
 };
 use crate::error::{NetworkError, Step};
 use crate::mac::Mac;
@@ -55,6 +55,7 @@ pub struct MeshConfig {
     pub ipv6: bool,
     /// Range of the infrastructure addresses.
     pub infra: IpNet,
+    pub replies: MeshReplies,
 }
 
 impl MeshConfig {
@@ -67,8 +68,9 @@ impl MeshConfig {
 /// Routes replies on the mesh back to their entry node.
 const REPLIES: MarkRule = MarkRule { priority: MESH_RULE, mark: MESH_MARK, mask: MESH_MASK, table: MESH_TABLE };
 
-/// The /22 of another node's tasks, and its gateway.
-type Route = (IpNet, IpAddr);
+/// Destination, gateway and table: the /22 of another node's tasks in the main table, or the way of replies to that node
+/// in the table whose number is its mark.
+type Route = (IpNet, IpAddr, u32);
 
 #[derive(Debug)]
 struct MeshLink {
@@ -109,7 +111,8 @@ impl Node {
         if usable.is_none() {
             // The filter is loaded before the link exists, so that the link's port never receives unfiltered packets.
             self.set_tables(netns, NodeFacts { mesh: false, ..facts.clone() })?;
-            rtnl.send(Requests::new().delete_link(&name)).step("delete the mesh link")?;
+            let mut requests = removal_of_reply_rules(config, &mut rtnl)?;
+            rtnl.send(requests.delete_link(&name)).step("delete the mesh link")?;
         }
         let Some(mesh_config) = mesh_config else { return Ok(()) };
         if let Some(link) = usable.filter(|link| link.mtu != mesh_config.path.mtu) {
@@ -177,9 +180,12 @@ impl Node {
         Ok(true)
     }
 
-    /// Applies the patches, that for IPv6 if there is such a table. Returns false as [`Self::update_rules`] does.
+    /// Applies the patches, those for IPv6 and the mesh link if they have tables. Returns false as
+    /// [`Self::update_rules`] does.
     pub fn patch(&mut self, netns: &Netns, mut patches: Vec<TablePatch>) -> Result<bool, NetworkError> {
-        patches.retain(|patch| patch.family != Family::Ipv6 || self.tables.has(patch.family, &patch.name));
+        patches.retain(|patch| {
+            !matches!(patch.family, Family::Ipv6 | Family::Netdev) || self.tables.has(patch.family, &patch.name)
+        });
         self.facts = None;
         self.tables.patch(netns, &patches).step("change the node's rules")
     }
@@ -196,7 +202,7 @@ impl Node {
 
     pub fn clear(&mut self, config: &Config, infra: IpNet, netns: &Netns) -> Result<(), NetworkError> {
         let mut rtnl = Rtnl::open(netns).step("open rtnetlink")?;
-        let mut requests = Requests::new();
+        let mut requests = removal_of_reply_rules(config, &mut rtnl)?;
         requests.delete_link(&config.names().mesh());
         if let Some(range) = wireguard_range(infra) {
             requests.delete_route(range, Via::Nowhere, MAIN_TABLE);
@@ -215,10 +221,7 @@ impl MeshLink {
         let mac = Some(Mac::of_node(index));
         let vxlan = Vxlan { name: &name, vni: INGRESS_VNI, local, port, mtu, proxy: false, mac };
         rtnl.send(Requests::new().add_vxlan(&vxlan)).step("make the mesh link")?;
-        // Clients' addresses arrive on this link (hence the loose reverse path filter, also for this node's own
-        // addresses), and so do replies to 127.0.0.1.
-        let parameters = [("rp_filter", "2"), ("accept_local", "1"), ("route_localnet", "1")];
-        sysctl::write(netns, &sysctl::of_link(&name, &parameters)).step("set up the mesh link")?;
+        sysctl::write(netns, &sysctl::of_link(&name, &sysctl::MESH_LINK)).step("set up the mesh link")?;
         let link = index_of(rtnl, &name)?;
         Self::set_up(config, netns, rtnl, mesh_config, link)?;
         Ok(Self { link, entries: BTreeSet::new(), routes: BTreeSet::new(), config: mesh_config })
@@ -285,7 +288,9 @@ impl MeshLink {
         let entries =
             found.into_iter().filter(|entry| !matches!(entry, Neighbour::Address(_, mac) if *mac == Mac::NEXT_HOP));
         let routes = rtnl.routes().step("read routes")?.into_iter().filter_map(|(to, via, table)| match via {
-            Via::Gateway(gateway, by) if by == link && table == MAIN_TABLE => Some((to, gateway)),
+            Via::Gateway(gateway, by) if by == link && (table == MAIN_TABLE || reply_rule(table).is_some()) => {
+                Some((to, gateway, table))
+            }
             _ => None,
         });
         Ok(Self { link, entries: entries.collect(), routes: routes.collect(), config: mesh_config })
@@ -301,7 +306,12 @@ impl MeshLink {
         let (mut entries, mut routes) = (BTreeSet::new(), BTreeSet::new());
         for peer in peers {
             entries.extend(peer.entries(&path, infra, ipv6));
-            routes.extend(peer.routes(infra, ipv6));
+            for (share, gateway) in peer.routes(infra, ipv6) {
+                routes.insert((share, gateway, MAIN_TABLE));
+                if self.config.replies == MeshReplies::Routes {
+                    routes.insert((IpNet::new_assert(gateway, 0).trunc(), gateway, peer.mark()));
+                }
+            }
         }
         (entries, routes)
     }
@@ -314,9 +324,12 @@ impl MeshLink {
         (entries, routes): (BTreeSet<Neighbour>, BTreeSet<Route>),
     ) -> Result<(), NetworkError> {
         let mut requests = Requests::new();
-        for route @ (share, gateway) in old_routes.difference(&routes) {
+        for route @ (share, gateway, table) in old_routes.difference(&routes) {
             self.routes.remove(route);
-            requests.delete_route(*share, Via::Gateway(*gateway, self.link), MAIN_TABLE);
+            requests.delete_route(*share, Via::Gateway(*gateway, self.link), *table);
+            if let Some(rule) = reply_rule(*table) {
+                requests.delete_mark_rule(Ip::of(*gateway), rule);
+            }
         }
         for entry in old_entries.difference(&entries) {
             self.entries.remove(entry);
@@ -325,13 +338,37 @@ impl MeshLink {
         for entry in entries.difference(&old_entries) {
             requests.replace_neighbour(self.link, *entry);
         }
-        for (share, gateway) in routes.difference(&old_routes) {
-            requests.replace_route(*share, Via::Gateway(*gateway, self.link), MAIN_TABLE);
+        for (share, gateway, table) in routes.difference(&old_routes) {
+            requests.replace_route(*share, Via::Gateway(*gateway, self.link), *table);
+        }
+        // Also for known routes, because systemd-networkd removes rules.
+        for (_, gateway, table) in &routes {
+            if let Some(rule) = reply_rule(*table) {
+                requests.add_mark_rule(Ip::of(*gateway), rule);
+            }
         }
         self.entries.extend(entries);
         self.routes.extend(routes);
         rtnl.send(&requests).step("change the entries of the mesh link")
     }
+}
+
+/// The rule that leads to a table of [`MeshReplies::Routes`]; `None` for another table.
+fn reply_rule(table: u32) -> Option<MarkRule> {
+    (table & MESH_MASK == MESH_MARK).then_some(MarkRule { priority: MESH_RULE - 1, mark: table, mask: u32::MAX, table })
+}
+
+/// Routes end with their link, but rules do not.
+fn removal_of_reply_rules(config: &Config, rtnl: &mut Rtnl) -> Result<Requests, NetworkError> {
+    let mut requests = Requests::new();
+    if config.mesh_replies == MeshReplies::Routes {
+        for (to, _, table) in rtnl.routes().step("read routes")? {
+            if let Some(rule) = reply_rule(table) {
+                requests.delete_mark_rule(Ip::of_net(&to), rule);
+            }
+        }
+    }
+    Ok(requests)
 }
 
 /// Redirects replies to programs that connected to `::1` from the link on which they arrive to the loopback link. A
@@ -381,7 +418,7 @@ pub fn ensure_bridge(
     if there.is_none() {
         rtnl.send(Requests::new().add_bridge(&name, Some(Mac::of(bridge.gateway())), mtu, BRIDGE_GROUP))
             .step("make a bridge")?;
-        parameters = sysctl::of_link(&name, &[("route_localnet", "1")]);
+        parameters = sysctl::of_link(&name, &sysctl::BRIDGE);
     }
     match ipv6 {
         Some(_) => parameters.extend(sysctl::with_ipv6(&name)),

@@ -19,6 +19,15 @@ pub const SANDBOX: [(&str, &str); 2] = [("ipv6/conf/default/disable_ipv6", "1"),
 /// For the node.
 pub const NODE: [(&str, &str); 1] = [("ipv4/ip_forward", "1")];
 
+/// Clients' addresses arrive on the mesh link (hence the loose reverse path filter, also for this node's own addresses),
+/// and so do replies to 127.0.0.1.
+pub const MESH_LINK: [(&str, &str); 3] = [("rp_filter", "2"), ("accept_local", "1"), ("route_localnet", "1")];
+
+/// 127.0.0.1:PORT on the node is also routed to task links; our own rules check the source addresses there.
+pub const TASK_LINK: [(&str, &str); 2] = [("route_localnet", "1"), ("rp_filter", "0")];
+
+pub const BRIDGE: [(&str, &str); 1] = [("route_localnet", "1")];
+
 /// For every namespace that translates addresses. Otherwise conntrack leaves a TCP segment outside the window
 /// untranslated, and the host that then gets it resets the connection. It exists once a rule has loaded conntrack.
 pub const ANY_WINDOW: (&str, &str) = ("netfilter/nf_conntrack_tcp_be_liberal", "1");
@@ -96,6 +105,16 @@ pub fn write<N: AsRef<str>>(netns: &Netns, list: &[(N, &str)]) -> io::Result<()>
         }
         Ok(())
     })?
+}
+
+/// Writes those of the parameters that have another value, and returns their names.
+pub fn restore(netns: &Netns, mut list: Vec<(String, &str)>) -> io::Result<Vec<String>> {
+    let differs = |(name, value): &(String, &str)| {
+        fs::read_to_string(Path::new("/proc/sys/net").join(name)).is_ok_and(|found| found.trim() != *value)
+    };
+    netns.enter(|| list.retain(differs))?;
+    write(netns, &list)?;
+    Ok(list.into_iter().map(|(name, _)| name).collect())
 }
 
 /// Thresholds of the kernel's neighbour tables, which all network namespaces of the host share. Below the first

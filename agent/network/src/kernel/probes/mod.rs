@@ -1,7 +1,8 @@
-//! Probes of `skep doctor` for this node's network. A probe changes nothing.
+//! Probes of `skep doctor` for this node's network. Only [`paths`] runs unasked, and changes something.
 
 mod connectivity;
 mod dns;
+mod paths;
 mod ping;
 
 use std::collections::BTreeMap;

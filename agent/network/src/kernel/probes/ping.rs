@@ -9,7 +9,7 @@ use skep_proto::model::view::{FULL_MESH, Peer};
 use crate::config::{Underlay, node_addresses};
 use crate::doctor::{Echo, EchoRequests, Ipv6Path, Link, PeerProbe, echo, judge_pair};
 use crate::error::{NetworkError, Step};
-use crate::kernel::Inner;
+use crate::kernel::{Inner, lock};
 use crate::plan;
 use crate::plan::encryption::{tunnel_mtu, tunnel_underlay};
 use crate::tunnel::{TunnelPeerStatus, TunnelStatus};
@@ -18,7 +18,7 @@ use crate::tunnel::{TunnelPeerStatus, TunnelStatus};
 const SMALL: u16 = 5;
 const FULL: u16 = 3;
 /// Size of a small packet in bytes, as sent by ping.
-const PING: u32 = 84;
+pub(super) const PING: u32 = 84;
 
 impl Inner {
     /// Checks the paths to these nodes, each given with its name. Blocks for up to two seconds.
@@ -83,6 +83,7 @@ impl Inner {
                 is_kept_alive: tunnel.is_some_and(|tunnel| tunnel.peers.len() <= FULL_MESH),
                 mtu,
                 tunnel_mtu: full,
+                lowered_mtu: lock(&self.paths).mtu(peer.node),
                 tunnel: tunnel_small,
                 tunnel_full,
                 outside,
@@ -95,7 +96,7 @@ impl Inner {
 }
 
 /// State of the other node on this node's WireGuard link.
-fn link(peer: &Peer, tunnel: Option<&TunnelStatus>) -> Option<Link> {
+pub(super) fn link(peer: &Peer, tunnel: Option<&TunnelStatus>) -> Option<Link> {
     let own = peer.wireguard.as_ref()?;
     let is_theirs = |status: &&TunnelPeerStatus| own.key == status.key || own.next == Some(status.key);
     let known = tunnel.into_iter().flat_map(|tunnel| &tunnel.peers).filter(is_theirs);

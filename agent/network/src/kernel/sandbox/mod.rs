@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_proto::model::NetworkId;
@@ -30,6 +32,7 @@ use crate::nft::Tables;
 use crate::nft::table::{Family, Table};
 use crate::plan::overlay::TABLE;
 use crate::plan::pods::policy::Isolation;
+use crate::plan::relay;
 use crate::plan::vip::add_for_pod;
 use crate::plan::vip::{Changed, sandbox_patches, sandbox_tables};
 use crate::spec::DnsPorts;
@@ -78,7 +81,19 @@ impl LiveSandbox {
         let view = inner.view_number();
         let (isolation, sticky) = self.as_pod(inner, record);
         let tables = self.wanted(inner, record, &isolation);
-        self.tables.set(&self.netns, tables).step("load the rules of a sandbox")?;
+        if let Err(error) = self.tables.set(&self.netns, tables) {
+            // A kernel answers ENOENT for an expression that it lacks.
+            let loaded = match error.kind() {
+                ErrorKind::NotFound => self.tables.set(&self.netns, self.required(inner, record, &isolation)),
+                _ => Err(error),
+            };
+            loaded.step("load the rules of a sandbox")?;
+            if record.published_link6().is_some() && !inner.lacks_relay.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    "IPv6 clients reach no program that listens on IPv4: nft_socket or nft_tproxy is missing"
+                );
+            }
+        }
         (self.view, self.isolation, self.sticky) = (view, isolation, sticky);
         Ok(())
     }
@@ -99,6 +114,16 @@ impl LiveSandbox {
     }
 
     fn wanted(&self, inner: &Inner, record: &Record, isolation: &Isolation) -> Vec<Table> {
+        let mut tables = self.required(inner, record, isolation);
+        if !inner.lacks_relay.load(Ordering::Relaxed)
+            && let Some(link) = record.published_link6()
+        {
+            tables.extend(relay::tables(link, self.dns.tcp));
+        }
+        tables
+    }
+
+    fn required(&self, inner: &Inner, record: &Record, isolation: &Isolation) -> Vec<Table> {
         let (vips, pods, mesh) = {
             let state = inner.state();
             (state.vips.clone(), state.pods.clone(), mesh_range(state.infra))
@@ -296,8 +321,7 @@ fn make_link(
 /// Configures the node's end of a task link: the gateway address, which all task links share, and a route to the task's
 /// address.
 pub fn set_up_task_link(inner: &Inner, node: &mut Rtnl, name: &str, link: &SandboxLink) -> Result<(), NetworkError> {
-    // 127.0.0.1:PORT on the node is also routed here; our own rules check the source addresses on this link.
-    let mut parameters = sysctl::of_link(name, &[("route_localnet", "1"), ("rp_filter", "0")]);
+    let mut parameters = sysctl::of_link(name, &sysctl::TASK_LINK);
     match link.address6 {
         Some(_) => parameters.extend(sysctl::with_ipv6(name)),
         None => parameters.push((format!("ipv6/conf/{name}/disable_ipv6"), "1")),

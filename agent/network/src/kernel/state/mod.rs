@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
+use skep_proto::model::service::Protocol;
 use skep_proto::model::view::NetworkView;
 use skep_proto::model::{NetworkId, NodeId};
 
@@ -225,6 +226,14 @@ impl Record {
         Some(PublishedTarget { v4: Some(link.address.addr()), v6: v6.map(|net| net.addr()) })
     }
 
+    /// The link on which IPv6 clients of published TCP ports may arrive.
+    pub fn published_link6(&self) -> Option<&SandboxLink> {
+        let address = self.published_target()?.v6?;
+        let link = self.links.iter().find(|link| link.address6.is_some_and(|own| own.addr() == address))?;
+        (link.kind == LinkKind::Task || self.host_ports.iter().any(|port| port.protocol == Protocol::Tcp))
+            .then_some(link)
+    }
+
     /// Its ports on local bridges, by link name.
     fn ports(&self, names: &LinkNames) -> impl Iterator<Item = (String, Sender)> {
         let links = self.links.iter().filter(|link| matches!(link.kind, LinkKind::Bridge(_)));
@@ -395,6 +404,7 @@ impl State {
             api: crate::config::mesh_range(self.infra),
             tunnels: wireguard_range(self.infra),
             mesh: self.last_known.index.is_some(),
+            mesh_replies: config.mesh_replies,
             ipv6: self.ipv6,
             peers: self.last_known.peers.clone(),
             ipv4_only: self.last_known.ipv4_only.clone(),

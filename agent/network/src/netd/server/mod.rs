@@ -30,6 +30,7 @@ use crate::sys::changes::LinkMonitor;
 use crate::tunnel::Tunnel;
 
 mod handover;
+mod relay;
 mod sandboxes;
 mod tunnel;
 mod zones;
@@ -177,7 +178,7 @@ impl NetdServer {
             }
         }
         for open in std::mem::take(&mut self.sandboxes).into_values().filter_map(|entry| entry.open) {
-            open.server.drain();
+            open.drain();
         }
     }
 

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 
 use skep_proto::chain;
 
+use super::relay::Relay;
 use super::{NetdServer, write};
 use crate::dns::server::{Server, Settings, Sockets, open};
 use crate::netd::NetdError;
@@ -24,8 +25,17 @@ pub(super) struct Entry {
 /// Open sockets of a sandbox.
 pub(super) struct Open {
     pub server: Server,
+    /// `None` on a kernel without IPv6.
+    relay: Option<Relay>,
     /// Identity of the namespace that contains them.
     netns: (u64, u64),
+}
+
+impl Open {
+    pub fn drain(self) {
+        self.server.drain();
+        self.relay.into_iter().for_each(Relay::drain);
+    }
 }
 
 impl NetdServer {
@@ -73,7 +83,10 @@ impl NetdServer {
         let sockets = Sockets::new(udp, tcp)?;
         let server =
             Server::start(sockets, settings(dns), self.zones.subscribe(), self.forwarder.clone(), &self.tasks)?;
-        Ok(Open { server, netns })
+        // It shares the number of the name server's port, which the daemon knows, and which stays the same.
+        let relay = Netns::open(&dns.netns).and_then(|inside| Relay::start(inside, server.ports().tcp, &self.tasks));
+        let relay = relay.inspect_err(|error| tracing::debug!(sandbox.id = %dns.id, %error, "there is no relay"));
+        Ok(Open { server, relay: relay.ok(), netns })
     }
 
     /// Tries again to open sockets that could not be opened. With `all`, also removes sandboxes whose namespace no

@@ -77,15 +77,21 @@ pub fn api_time(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<String
     } else if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
         local.to_zoned(jiff::tz::TimeZone::system()).with_context(|| format!("{flag} {text}"))?.timestamp()
     } else {
-        let in_days = || parse_typed_duration(text)?.try_into().ok();
-        let span: jiff::SignedDuration = text.parse().ok().or_else(in_days).with_context(|| {
+        let ago = time_ago(text).with_context(|| {
             format!("{flag} {text}: write a time like 2026-01-02T15:04:05Z, or a duration like 42m or 3d")
         })?;
-        now.checked_sub(span).with_context(|| format!("{flag} {text} is too long ago"))?
+        now.checked_sub(ago).with_context(|| format!("{flag} {text} is too long ago"))?
     };
     // The API has no times before the epoch.
     let at = at.max(Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_nanos(1));
     Ok(format!("{}.{:09}", at.as_second(), at.subsec_nanosecond()))
+}
+
+/// `2h` and `2 hours ago` are the same. `-2h` is in the future, as for Docker's client.
+fn time_ago(text: &str) -> Option<jiff::SignedDuration> {
+    let text = text.trim_end().strip_suffix("ago").unwrap_or(text).trim();
+    let in_words = || text.parse::<jiff::Span>().ok()?.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok();
+    text.parse().ok().or_else(in_words).or_else(|| parse_typed_duration(text)?.try_into().ok())
 }
 
 #[cfg(test)]
@@ -101,6 +107,8 @@ mod tests {
         assert_eq!(read("1m30s").unwrap(), "910.000000000");
         assert_eq!(read("1970-01-01T00:00:07.5Z").unwrap(), "7.500000000");
         assert_eq!(api_time("--since", "2d", Timestamp::from_second(172_801).unwrap()).unwrap(), "1.000000000");
+        assert_eq!(read("2 minutes ago").unwrap(), "880.000000000");
+        assert_eq!(time_ago("2 days ago"), Some(jiff::SignedDuration::from_hours(48)));
         assert!(read("yesterday").is_err());
     }
 }

@@ -73,9 +73,12 @@ fn show(failure: &Failure, is_terminal: bool) -> String {
     let mut text = format!("{} {}: {}\n", local_time(at.0), label(origin), printable(&cause));
     let mut facts = vec![format!("image {}", printable(without_digest(&origin.image)))];
     facts.push(format!("version {}", origin.version));
-    facts.extend(is_restart.then(|| "restarted in place".to_owned()));
+    facts.extend((*is_restart && failure.exit_code.is_some()).then(|| "restarted in place".to_owned()));
     facts.extend((*repeats > 0).then(|| format!("{repeats} more like it are not listed")));
     let _ = writeln!(text, "    {}", facts.join(", "));
+    for line in failure.health_output.lines() {
+        let _ = writeln!(text, "    health check: {}", printable(line));
+    }
     for line in lines {
         let _ = writeln!(text, "    | {}", if is_terminal { for_terminal(line) } else { line.clone() });
     }
@@ -98,6 +101,7 @@ mod tests {
             reason: Reason::Exited { exit_code: 137, is_out_of_memory: true, detail: String::new() },
             exit_code: Some(137),
             is_restart: false,
+            health_output: String::new(),
             lines: vec!["loading\x1b[2J".into()],
             repeats: 0,
         };

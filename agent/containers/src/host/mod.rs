@@ -1,0 +1,70 @@
+//! Checks of the host: kernel, disks, memory and processes. `skep doctor` asks for them, and the daemon repeats them for
+//! the findings.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use skep_engine::containers::budget::Folders;
+use skep_proto::model::doctor::Check;
+
+use self::disk_users::Kind;
+use crate::NodeEngine;
+
+mod budget;
+mod disk;
+mod disk_users;
+mod kernel;
+mod pauses;
+
+pub(crate) use self::disk_users::DiskUsers;
+pub use self::kernel::kernel;
+
+/// Consumers that a check names.
+const NAMED: usize = 3;
+
+#[derive(Debug, Default)]
+pub struct Resources {
+    pub checks: Vec<Check>,
+    /// Whom the checks blame. Their texts are outdated when this changes.
+    pub culprits: Vec<String>,
+    /// A disk has no room for another container.
+    pub is_disk_full: bool,
+}
+
+impl NodeEngine {
+    /// Blocks, for some seconds if a disk is nearly full.
+    pub fn check_resources(&self) -> Resources {
+        let (root, containers, mut found) = (&self.inner.facts.root, &self.runner.containers, Resources::default());
+        disk::check(root, |dir| self.inner.disk_users.of(dir, || self.written_folders()), &mut found);
+        match containers.budget_use() {
+            Ok(used) => budget::check(&used, || containers.consumers(), &mut found),
+            Err(error) => {
+                found.checks.push(Check::warning("memory", format!("it cannot be read: {error}"), "mount /proc"))
+            }
+        }
+        let has_clones = || skep_mirror::has_clones(&root.join("volumes"));
+        found.checks.extend(pauses::judge_pauses(&self.runner.volumes.long_pauses(), has_clones));
+        found
+    }
+
+    fn written_folders(&self) -> BTreeMap<PathBuf, Kind> {
+        let root = &self.inner.facts.root;
+        let own = std::fs::read_dir(root).into_iter().flatten().flatten();
+        let mut folders = BTreeMap::from_iter(own.map(|entry| (entry.path(), Kind::Own(entry.path()))));
+        folders.extend(["build", "content", "ingest", "layers"].map(|name| (root.join(name), Kind::Images)));
+        for Folders { name, layer, own, binds } in self.runner.containers.folders() {
+            folders.extend(
+                binds.into_iter().filter(|path| !path.starts_with(root)).map(|path| (path.clone(), Kind::Bind(path))),
+            );
+            folders.extend([(layer, Kind::Layer(name.clone())), (own, Kind::Logs(name))]);
+        }
+        let volumes = self.runner.volumes.list().into_iter();
+        folders.extend(volumes.map(|volume| (volume.mountpoint, Kind::Volume(volume.name))));
+        folders
+    }
+}
+
+/// The end of a check's text.
+fn largest(consumers: impl Iterator<Item = String>) -> String {
+    format!("; the largest are {}", Vec::from_iter(consumers.take(NAMED)).join(", "))
+}
