@@ -1,5 +1,6 @@
 //! Runs commands on other machines with the user's own `ssh` and its configuration.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::process::Stdio;
@@ -69,9 +70,37 @@ impl Remote {
     /// # Errors
     /// When ssh is not installed.
     pub fn spawn(&self) -> anyhow::Result<Child> {
-        let Destination { user, host, port } = &self.destination;
+        let mut ssh = self.destination.ssh(&[]);
+        ssh.arg(Vec::from_iter(self.words.iter().map(|word| quoted(word))).join(" "));
+        ssh.spawn().context("starting ssh: is it installed?")
+    }
+}
+
+impl Destination {
+    /// Has the next command log in again. A login keeps the groups that its user had at its start.
+    pub async fn end_shared_login(&self) {
+        // Fails if there is none.
+        let _ = self.ssh(&["-O", "stop"]).output().await;
+    }
+
+    /// The addresses that ssh connects to, by its configuration; none if it goes through another host.
+    pub async fn resolve(&self) -> Vec<SocketAddr> {
+        let Ok(output) = self.ssh(&["-G"]).output().await else { return Vec::new() };
+        let text = String::from_utf8_lossy(&output.stdout);
+        let value =
+            |key| text.lines().filter_map(|line| line.split_once(' ')).find(|pair| pair.0 == key).map(|pair| pair.1);
+        match (value("hostname"), value("port").map(str::parse::<u16>), value("proxyjump").or(value("proxycommand"))) {
+            (Some(host), Some(Ok(port)), None) => {
+                tokio::net::lookup_host((host, port)).await.into_iter().flatten().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn ssh(&self, options: &[&str]) -> Command {
+        let Self { user, host, port } = self;
         let mut ssh = Command::new("ssh");
-        ssh.args(["-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=15"]);
+        ssh.args(["-T", "-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=15"]).args(options);
         // Each request of the API has a connection of its own, and all of them share one login.
         if let Some(folder) = socket_folder() {
             ssh.args(["-o", "ControlMaster=auto", "-o", "ControlPersist=10", "-o"]);
@@ -79,9 +108,8 @@ impl Remote {
         }
         ssh.args(user.iter().flat_map(|user| ["-l", user]));
         ssh.args(port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
-        ssh.args(["--", host, &Vec::from_iter(self.words.iter().map(|word| quoted(word))).join(" ")]);
-        ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-        ssh.spawn().context("starting ssh: is it installed?")
+        ssh.args(["--", host]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        ssh
     }
 }
 

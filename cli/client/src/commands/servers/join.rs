@@ -1,17 +1,19 @@
 //! `skep cluster create` and `skep node add`.
 
-use anyhow::{Context, ensure};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
 use skep_docker_json::types::swarm::{Node, Swarm};
-use skep_docker_json::types::system::SystemInfo;
 use skep_io::task::boxed;
 use skep_proto::model::node::CLUSTER_PORT;
 
 use super::programs::Sources;
 use super::server::Server;
 use super::xfs::XfsFile;
-use super::{Flags, SSH_LABEL, inspect, on_all, wait_until};
+use super::{Flags, SSH_LABEL, addresses, data_path, inspect, on_all, wait_until};
 use crate::client::Client;
 use crate::client::ssh::Destination;
 use crate::output::table::Table;
@@ -45,9 +47,12 @@ struct JoinFlags {
     /// Destinations for ssh, [USER@]HOST[:PORT]; the user is root, or needs no password for sudo
     #[arg(required = true)]
     servers: Vec<Destination>,
-    /// Interface over which nodes reach each other, such as eth1 [default: the address that ssh connects to]
+    /// Interface over which nodes reach each other, such as eth1 [default: the one at which ssh arrives]
     #[arg(long)]
     interface: Option<String>,
+    /// Behind a cloud's NAT, use the addresses that ssh connects to [default: the private ones, where they work]
+    #[arg(long, conflicts_with = "interface")]
+    public_addresses: bool,
     /// Port on which managers listen for nodes
     #[arg(long, default_value_t = CLUSTER_PORT)]
     port: u16,
@@ -90,27 +95,33 @@ impl JoinFlags {
         let founder = servers.first().filter(|first| cluster.is_none() && first.node().is_none());
         let cluster = cluster.unwrap_or_else(|| servers[0].client());
         let members: Vec<Node> = if founder.is_none() { cluster.get("/nodes").await? } else { Vec::new() };
-        for server in &servers {
-            check_membership(server, &members)
-                .with_context(|| format!("nothing was changed: {}", server.destination))?;
-        }
+        let addresses = self.addresses(&servers, &members).await?;
+        let address = |server: &Server| addresses.get(server.hostname()).copied();
         // Members keep their programs: replacing those is an upgrade.
         let installs = |server: &Server| server.node().is_none() && !server.is_current(&sources);
         let is_manager = |server: &Server| self.servers[..managers].contains(&server.destination);
         let mut plan = Table::new(&["SERVER", "NAME", "ARCHITECTURE", "ROLE", "STEPS"]);
         for server in &servers {
             let (firewall, is_new) = (server.facts.get("firewall"), server.node().is_none());
+            let outsider = server.facts.get("outsider");
             let steps = [
                 installs(server).then(|| "install skep".to_owned()),
                 self.volumes_on_xfs.and_then(|file| file.step(&server.facts)),
                 (is_new && !firewall.is_empty()).then(|| format!("open {} in {firewall}", self.ports().join(" and "))),
-                Some(if is_new { format!("join as {}", self.advertised(server)) } else { "none".to_owned() }),
+                (!outsider.is_empty()).then(|| format!("add {outsider} to the group skep")),
+                address(server).map(|address| format!("join as {address}")),
             ];
             let member = members.iter().find(|node| Some(&node.id) == server.node().as_ref());
             let role = member.map_or(if is_manager(server) { "manager" } else { "worker" }, |node| &node.spec.role);
             let [name, machine, role] = [server.hostname(), server.facts.get("machine"), role].map(str::to_owned);
             let steps = Vec::from_iter(steps.into_iter().flatten()).join(", ");
-            plan.row([server.destination.to_string(), name, machine, role, steps]);
+            plan.row([
+                server.destination.to_string(),
+                name,
+                machine,
+                role,
+                if steps.is_empty() { "none".to_owned() } else { steps },
+            ]);
         }
         if !self.flags.approve(&plan)? {
             return Ok(false);
@@ -121,21 +132,29 @@ impl JoinFlags {
             let new = servers.iter().filter(|server| server.node().is_none());
             on_all(new, async |server| server.configure("wireguard-port", &port.to_string()).await).await?;
         }
-        on_all(installing(), async |server| server.activate().await).await?;
+        on_all(installing(), async |server| {
+            server.activate().await?;
+            server.confirm().await
+        })
+        .await?;
+        on_all(&servers, Server::admit).await?;
         if let Some(file) = self.volumes_on_xfs {
             on_all(&servers, async |server| file.create(server).await).await?;
         }
-        let ports = self.ports();
+        let (ports, interface) = (self.ports(), self.interface.as_deref().unwrap_or_default());
         let ports = ports.each_ref().map(String::as_str);
-        on_all(servers.iter().filter(|server| server.node().is_none()), async |one| one.open_ports(&ports).await)
-            .await?;
+        on_all(servers.iter().filter(|server| server.node().is_none()), async |one| {
+            one.open_ports(interface, &ports).await
+        })
+        .await?;
         // Raft adds one manager at a time.
         for server in servers.iter().filter(|server| is_manager(server)) {
             let begins = founder.is_some_and(|founder| founder.destination == server.destination);
-            on_all([server], async |server| self.enter(server, &cluster, true, begins).await).await?;
+            on_all([server], async |server| self.enter(server, address(server), &cluster, true, begins).await).await?;
         }
         let workers = servers.iter().filter(|server| !is_manager(server));
-        on_all(workers, async |server| self.enter(server, &cluster, false, false).await).await?;
+        on_all(workers, async |server| self.enter(server, address(server), &cluster, false, false).await).await?;
+        on_all(&servers, async |server| data_path::check(server, &cluster).await).await?;
         Ok(true)
     }
 
@@ -144,8 +163,33 @@ impl JoinFlags {
         [format!("{}/tcp", self.port), format!("{}/udp", self.wireguard_port.unwrap_or(WIREGUARD_PORT))]
     }
 
-    fn advertised(&self, server: &Server) -> String {
-        self.interface.clone().or_else(|| server.address().map(|address| address.to_string())).unwrap_or_default()
+    /// The addresses of the new servers, by host name. Fails if one of them cannot become a node.
+    async fn addresses<'a>(
+        &self,
+        servers: &'a [Server],
+        members: &[Node],
+    ) -> anyhow::Result<BTreeMap<&'a str, IpAddr>> {
+        let mut chosen = BTreeMap::new();
+        for server in servers {
+            let choose = async {
+                check_membership(server, members)?;
+                if server.node().is_some() {
+                    return Ok(());
+                }
+                addresses::check_managers(server, members).await?;
+                let address = match &self.interface {
+                    Some(interface) => addresses::of_interface(&server.facts, interface)?,
+                    None => addresses::by_ssh(server, servers, members, self.public_addresses).await?,
+                };
+                if let Some((twin, _)) = chosen.iter().find(|(_, other)| **other == address) {
+                    bail!("{twin} has its address {address} too: name an --interface, or use --public-addresses");
+                }
+                chosen.insert(server.hostname(), address);
+                Ok(())
+            };
+            choose.await.with_context(|| format!("nothing was changed: {}", server.destination))?;
+        }
+        Ok(chosen)
     }
 
     fn obstacles(&self, server: &Server) -> Vec<String> {
@@ -154,10 +198,6 @@ impl JoinFlags {
             (
                 is_new && server.facts.get("apparmor") == "incomplete",
                 "its kernel has AppArmor, and containers need apparmor_parser: install the package apparmor".to_owned(),
-            ),
-            (
-                is_new && self.advertised(server).is_empty(),
-                "ssh reaches it through a tunnel: name an --interface".to_owned(),
             ),
             (
                 is_new && server.listens_on(self.port),
@@ -169,14 +209,23 @@ impl JoinFlags {
     }
 
     /// Makes the server a node if it is none, and waits until it is ready.
-    async fn enter(&self, server: &Server, cluster: &Client, is_manager: bool, begins: bool) -> anyhow::Result<()> {
+    async fn enter(
+        &self,
+        server: &Server,
+        address: Option<IpAddr>,
+        cluster: &Client,
+        is_manager: bool,
+        begins: bool,
+    ) -> anyhow::Result<()> {
         let client = server.client();
-        let id = async || anyhow::Ok(client.get::<SystemInfo>("/info").await?.swarm.node_id);
-        let any = if server.address().is_some_and(|address| address.is_ipv6()) { "[::]" } else { "0.0.0.0" };
-        let mut request =
-            json!({"ListenAddr": format!("{any}:{}", self.port), "AdvertiseAddr": self.advertised(server)});
+        let listen = match (&self.interface, address) {
+            (Some(interface), _) => interface,
+            (None, Some(IpAddr::V6(_))) => "[::]",
+            (None, _) => "0.0.0.0",
+        };
+        let mut request = json!({"ListenAddr": format!("{listen}:{}", self.port), "AdvertiseAddr": address});
         // A daemon that was stopped during the check may turn out to be in a cluster.
-        match (id().await?.is_empty(), begins) {
+        match (server.node_id().await?.is_empty(), begins) {
             (false, _) => {}
             (true, true) => drop(client.post("/swarm/init", &request).await?),
             (true, false) => {
@@ -190,7 +239,7 @@ impl JoinFlags {
                 client.post("/swarm/join", &request).await?;
             }
         }
-        let path = format!("/nodes/{}", id().await?);
+        let path = format!("/nodes/{}", server.node_id().await?);
         wait_until(async || {
             let mut node: Node = cluster.get_for_update(&path).await?;
             ensure!(node.status.state == "ready", "its node is {}: {}", node.status.state, node.status.message);

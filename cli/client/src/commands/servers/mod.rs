@@ -3,6 +3,8 @@
 //! Each command looks at all servers, shows a plan, and then changes them. It keeps no record: what is left to do follows
 //! from what the servers have, so a second run continues an interrupted one.
 
+mod addresses;
+mod data_path;
 pub mod join;
 mod programs;
 mod server;

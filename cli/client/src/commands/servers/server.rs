@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use anyhow::{Context, ensure};
 use skep_docker_json::types::swarm::SwarmInfo;
 use skep_docker_json::types::system::SystemInfo;
+use skep_proto::model::node::{OLDEST_KERNEL, kernel_version};
 use skep_proto::text::printable;
 use tokio::io::AsyncWriteExt;
 
@@ -93,6 +94,11 @@ impl Server {
         self.facts.swarm().map(|swarm| swarm.node_id).filter(|id| !id.is_empty())
     }
 
+    /// The same as of now; empty outside a cluster.
+    pub async fn node_id(&self) -> anyhow::Result<String> {
+        Ok(self.client().get::<SystemInfo>("/info").await?.swarm.node_id)
+    }
+
     /// The address at which it got the connection of ssh, unless that came through a tunnel.
     pub fn address(&self) -> Option<IpAddr> {
         self.facts.get("connection").split(' ').nth(2)?.parse().ok().filter(|address: &IpAddr| !address.is_loopback())
@@ -109,7 +115,12 @@ impl Server {
             return vec![format!("it runs {}, and skep needs Linux", fact("system"))];
         }
         let is_full = fact("free").parse().is_ok_and(|free: u64| free < LEAST_FREE_KIB);
+        let (major, minor) = OLDEST_KERNEL;
         let checks = [
+            (
+                kernel_version(fact("kernel")).is_some_and(|version| version < OLDEST_KERNEL),
+                format!("it runs Linux {}, and containers need {major}.{minor}", fact("kernel")),
+            ),
             (fact("systemd").is_empty(), "it has no systemd: install skep by hand (docs/install.md)".to_owned()),
             (fact("libc").is_empty(), "it has no glibc".to_owned()),
             (!fact("missing").is_empty(), format!("its kernel lacks the modules {}", fact("missing"))),
@@ -152,12 +163,32 @@ impl Server {
         run(&self.destination, &["activate"], UNIT.as_bytes()).await.map(drop)
     }
 
+    /// Returns to the programs from before [`Self::activate`].
+    pub async fn undo(&self) -> anyhow::Result<()> {
+        self.report("returning to the earlier programs");
+        run(&self.destination, &["undo"], &[]).await.map(drop)
+    }
+
+    /// Deletes those programs.
+    pub async fn confirm(&self) -> anyhow::Result<()> {
+        run(&self.destination, &["confirm"], &[]).await.map(drop)
+    }
+
+    /// Lets its user reach the daemon by `ssh://`.
+    pub async fn admit(&self) -> anyhow::Result<()> {
+        run(&self.destination, &["admit"], &[]).await?;
+        if !self.facts.get("outsider").is_empty() {
+            self.destination.end_shared_login().await;
+        }
+        Ok(())
+    }
+
     pub async fn configure(&self, key: &str, value: &str) -> anyhow::Result<()> {
         run(&self.destination, &["configure", key, value], &[]).await.map(drop)
     }
 
-    pub async fn open_ports(&self, ports: &[&str]) -> anyhow::Result<()> {
-        run(&self.destination, &[&["open_ports"], ports].concat(), &[]).await.map(drop)
+    pub async fn open_ports(&self, interface: &str, ports: &[&str]) -> anyhow::Result<()> {
+        run(&self.destination, &[&["open_ports", interface], ports].concat(), &[]).await.map(drop)
     }
 
     /// The present facts about its daemon.

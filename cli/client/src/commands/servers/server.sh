@@ -22,11 +22,20 @@ has_module() {
     zcat /proc/config.gz 2>/dev/null | grep -qix "CONFIG_$1=y"
 }
 
+# The user who has logged in, if the daemon's socket is closed to that user.
+outsider() {
+  [ "${SUDO_USER:-root}" = root ] || id -nG "$SUDO_USER" | tr ' ' '\n' | grep -qx skep || echo "$SUDO_USER"
+}
+
 # Prints lines KEY=VALUE, and changes nothing.
 inspect() {
   echo "hostname=$(uname -n)"
   echo "system=$(uname -s)"
   echo "machine=$(uname -m)"
+  echo "kernel=$(uname -r)"
+  echo "addresses=$(ip -o address show scope global 2>/dev/null | awk '{ sub("/.*", "", $4); printf "%s,%s ", $2, $4 }')"
+  echo "keys=$(cat /etc/ssh/ssh_host_*_key.pub 2>/dev/null | awk '{ printf "%s ", $2 }')"
+  echo "outsider=$(outsider)"
   echo "connection=${SSH_CONNECTION:-}"
   echo "time=$(date +%s)"
   [ ! -d /run/systemd/system ] || echo systemd=yes
@@ -48,6 +57,7 @@ inspect() {
 status() {
   echo "process=$(unit MainPID)"
   echo "state=$(unit ActiveState)"
+  [ ! -e "$bin/.skep.old" ] || echo undo=possible
   [ -z "$program" ] || printf 'info=%s\n' "$(timeout 30 "$program" info --format json 2>/dev/null | tr -d '\n')"
 }
 
@@ -68,19 +78,47 @@ receive() {
 activate() {
   text=$(cat)
   sync "$bin/.skep.new" "$bin/.skep-shim.new"
+  [ -z "$program" ] || for name in skep-shim skep; do ln -f "$bin/$name" "$bin/.$name.old"; done
   mv "$bin/.skep-shim.new" "$bin/skep-shim"
   mv "$bin/.skep.new" "$bin/skep"
   if [ -z "$program" ]; then
     getent group skep >/dev/null || groupadd --system skep
-    # The docker CLI runs `docker system dial-stdio` here for ssh://, which skep understands.
-    has docker || ln -sf skep "$bin/docker"
     printf '%s\n' "$text" >/etc/systemd/system/.skep.new
     mv /etc/systemd/system/.skep.new /etc/systemd/system/skep.service
     systemctl daemon-reload
   fi
   systemctl enable --quiet skep
-  timeout 300 systemctl restart skep || { journalctl -q --no-pager -o cat -n 10 _SYSTEMD_UNIT=skep.service >&2; exit 1; }
+  ! timeout 300 systemctl restart skep || return 0
+  said=$(journalctl -q --no-pager -o cat -n 10 _SYSTEMD_UNIT=skep.service || true)
+  # Here, because the client may be gone.
+  undo || true
+  echo "$said" >&2
+  exit 1
 }
+
+# Returns to the programs from before `activate`, which can then be repeated.
+undo() {
+  [ -e "$bin/.skep.old" ] || return 0
+  for name in skep-shim skep; do
+    [ ! -e "$bin/.$name.old" ] || { ln -f "$bin/$name" "$bin/.$name.new" && mv "$bin/.$name.old" "$bin/$name"; }
+  done
+  timeout 300 systemctl restart skep
+}
+
+confirm() { rm -f "$bin/.skep.old" "$bin/.skep-shim.old"; }
+
+# Lets the user who has logged in reach the daemon by ssh://.
+admit() {
+  [ -z "$(outsider)" ] || gpasswd -a "$SUDO_USER" skep
+  # The docker CLI runs `docker system dial-stdio` here, which skep understands.
+  has docker || ln -sf "$bin/skep" /usr/local/bin/docker
+}
+
+# PORT ADDRESS...: the host keys of the servers that this one finds there.
+host_keys() { ssh-keyscan -T 5 -p "$@" 2>/dev/null || true; }
+
+# ADDRESS PORT. A server without bash cannot tell.
+connects() { ! has bash || timeout 10 bash -c ': <>"/dev/tcp/$0/$1"' "$1" "$2"; }
 
 # KEY VALUE: a setting of the daemon.
 configure() {
@@ -94,12 +132,24 @@ configure() {
   [ "$(unit ActiveState)" != active ] || timeout 300 systemctl restart skep
 }
 
-# PORT/PROTOCOL...
+# INTERFACE PORT/PROTOCOL...: on all interfaces if that is empty.
 open_ports() {
+  interface=$1
+  shift
   for port; do
     case $(firewall) in
-    ufw) ufw allow "$port" comment skep ;;
-    firewalld) firewall-cmd --add-port="$port" && firewall-cmd --permanent --add-port="$port" ;;
+    ufw)
+      if [ -z "$interface" ]; then
+        ufw allow "$port" comment skep
+      else
+        ufw allow in on "$interface" to any port "${port%/*}" proto "${port#*/}" comment skep
+      fi
+      ;;
+    firewalld)
+      zone=$(firewall-cmd --get-zone-of-interface="${interface:-none}" 2>/dev/null) || zone=$(firewall-cmd --get-default-zone)
+      firewall-cmd --zone="$zone" --add-port="$port"
+      firewall-cmd --zone="$zone" --permanent --add-port="$port"
+      ;;
     esac
   done
 }

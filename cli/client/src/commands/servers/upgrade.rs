@@ -12,6 +12,7 @@ use super::server::{self, Server};
 use super::{Flags, SSH_LABEL, inspect, on_all, wait_until};
 use crate::client::ssh::Destination;
 use crate::client::{Client, Endpoint, parse};
+use crate::output::chain;
 use crate::output::table::Table;
 
 /// Longer than managers take to notice a silent node, so that `ready` is about the new daemon.
@@ -22,7 +23,8 @@ type Counts = BTreeMap<String, (u64, u64)>;
 
 /// Upgrade all nodes by SSH, one after the other and the managers last; containers keep running
 ///
-/// Stops at the first node that does not come back well. It can be run again after an interruption.
+/// Stops at the first node that does not come back well, and puts its programs back. It can
+/// be run again after an interruption.
 #[derive(Debug, Args)]
 pub struct UpgradeFlags {
     /// Destinations for ssh of all nodes [default: their labels skep.ssh, else root@ADDRESS]
@@ -67,13 +69,22 @@ pub async fn run(command: UpgradeFlags, client: impl FnOnce() -> anyhow::Result<
     let due = || order.iter().map(|(_, server)| *server).filter(|server| !server.is_current(&sources));
     on_all(due(), async |server| server.send(&sources).await).await?;
     let stopped = |at: &Server| format!("the upgrade has stopped at {}; later nodes are unchanged", at.destination);
+    let last_manager = due().rfind(is_manager);
+    let is_last_manager =
+        |server: &Server| is_manager(&server) && last_manager.is_none_or(|last| last.destination == server.destination);
     // An interrupted run may not have seen its last node stay up.
     let last = order.iter().map(|(_, server)| *server).rfind(|server| server.is_current(&sources));
     if let Some(server) = last.filter(|_| due().next().is_some()) {
-        await_return(server, manager, &BTreeMap::new()).await.with_context(|| stopped(server))?;
+        let outcome = await_return(server, manager, &BTreeMap::new()).await;
+        conclude(server, outcome, is_last_manager(server)).await.with_context(|| stopped(server))?;
     }
     for server in due() {
-        upgrade(server, manager).await.with_context(|| stopped(server))?;
+        let before = running_tasks(manager).await.with_context(|| stopped(server))?;
+        let outcome = async {
+            server.activate().await?;
+            await_return(server, manager, &before).await
+        };
+        conclude(server, outcome.await, is_last_manager(server)).await.with_context(|| stopped(server))?;
     }
     println!("\nAll nodes run the new programs.");
     Ok(())
@@ -90,10 +101,47 @@ fn obstacle(server: &Server) -> Option<String> {
     Some(text.to_owned())
 }
 
-async fn upgrade(server: &Server, manager: &Destination) -> anyhow::Result<()> {
-    let before = running_tasks(manager).await?;
-    server.activate().await?;
-    await_return(server, manager, &before).await
+/// Keeps the new programs of a node that has come back well, and else returns it to the earlier ones.
+async fn conclude(server: &Server, outcome: anyhow::Result<()>, is_last_manager: bool) -> anyhow::Result<()> {
+    let Err(error) = outcome else {
+        server.report("upgraded");
+        return server.confirm().await;
+    };
+    let state = match undo(server, is_last_manager).await {
+        Ok(state) => state.to_owned(),
+        Err(error) => format!("it could not return to the earlier programs ({})", chain(&error)),
+    };
+    Err(error.context(state))
+}
+
+/// Says what the node runs afterwards.
+async fn undo(server: &Server, is_last_manager: bool) -> anyhow::Result<&'static str> {
+    let state =
+        async || anyhow::Ok(server.status().await?.swarm().map(|swarm| swarm.local_node_state).unwrap_or_default());
+    if server.status().await?.get("undo").is_empty() {
+        return Ok("it has the programs from before this run");
+    }
+    match &*state().await? {
+        "locked" => return Ok("it runs the new programs, and waits for skep swarm unlock"),
+        "active" if is_last_manager => return Ok("it keeps the new programs, since all managers have them now"),
+        _ => {}
+    }
+    let is_back = async {
+        server.undo().await?;
+        wait_until(async || {
+            let state = state().await?;
+            ensure!(["active", "locked"].contains(&&*state), "its node is not active: see journalctl -u skep");
+            Ok(())
+        })
+        .await
+    };
+    match is_back.await {
+        // The cluster's version has risen.
+        Err(_) if is_last_manager => {
+            server.activate().await.map(|()| "it keeps the new programs, since the earlier ones cannot read its state")
+        }
+        is_back => is_back.map(|()| "it runs the earlier programs again"),
+    }
 }
 
 /// Waits until the server's daemon has stayed up, and the cluster is as well as `before`.
@@ -112,9 +160,7 @@ async fn await_return(server: &Server, manager: &Destination, before: &Counts) -
         }
         Ok(())
     })
-    .await?;
-    server.report("upgraded");
-    Ok(())
+    .await
 }
 
 /// The nodes, if all are ready and all managers vote.
