@@ -350,7 +350,8 @@ impl Worker {
         let before = std::mem::replace(&mut self.status, status);
         // First, because a restart repeats only a report that is not on disk.
         if matches!(state, TaskState::Failed | TaskState::Rejected)
-            || (state == TaskState::Complete && is_server(&self.unit))
+            || (state == TaskState::Complete
+                && self.deps.desired.unit(self.unit.task.id).as_ref().is_some_and(is_server))
         {
             self.deps.executor.record_failure(&self.unit, &self.status).await;
         }
@@ -405,7 +406,8 @@ impl Worker {
     }
 }
 
-/// Whether the task should not have ended, even with exit code 0.
+/// Whether the task should not have ended, even with exit code 0. It takes the latest assignment, because a replacement
+/// is at first only to be ready.
 fn is_server(unit: &TaskUnit) -> bool {
     unit.task.desired == TaskState::Running
         && !release::is_step(unit.task.spec.version)

@@ -159,7 +159,11 @@ fn read_ulimit(text: &str) -> Result<Ulimit, String> {
 
 pub(super) fn reserve(settings: &Settings, problems: &mut Problems) -> Reserve {
     let Some(text) = &settings.reserved_memory else { return Reserve::Measured };
+    if text.trim_end_matches(char::is_alphabetic) == "0" {
+        return Reserve::Bytes(0);
+    }
     match super::parse_bytes(text) {
+        Ok(bytes) if bytes < 1 << 20 => problems.0.push(format!("--reserved-memory {text}: add a unit, as in 512MiB")),
         Ok(bytes) if bytes < crate::node::machine().memory => return Reserve::Bytes(bytes.unsigned_abs()),
         Ok(_) => problems.0.push(format!("--reserved-memory {text}: it must be less than the machine's memory")),
         Err(error) => problems.0.push(format!("--reserved-memory: {error}")),
@@ -226,5 +230,17 @@ mod tests {
         ] {
             assert_eq!(defaults(wrong).map_err(|problems| problems.len()), Err(1), "{wrong}");
         }
+    }
+
+    #[test]
+    fn reserved_memory_is_nothing_or_a_part_of_the_machine() {
+        let read = |text: &str| {
+            let (settings, mut problems) =
+                (Settings { reserved_memory: Some(text.into()), ..Settings::default() }, Problems(Vec::new()));
+            let found = reserve(&settings, &mut problems);
+            problems.0.is_empty().then_some(found)
+        };
+        assert_eq!(["0", "0MiB", "64MiB"].map(read), [0, 0, 64 << 20].map(|bytes| Some(Reserve::Bytes(bytes))));
+        assert_eq!(["512", "999999GiB", "much"].map(read), [None; 3]);
     }
 }

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use skep_engine::containers::budget::{BudgetUse, Consumer, KILLS_SHOWN, Kill, Owner};
-use skep_engine::runtime::budget::{Processes, processes_of_one};
+use skep_engine::runtime::budget::{Processes, Reserve, processes_of_one};
 use skep_proto::model::doctor::{Check, Outcome};
 use skep_proto::quantity::bytes;
 
@@ -35,7 +35,10 @@ pub fn check(used: &BudgetUse, consumers: impl FnOnce() -> Vec<Consumer>, found:
 
     // No container is close to the default limit unless all of them together are.
     let as_one = Processes { limit: used.processes.limit.map(processes_of_one), ..used.processes };
-    let may_leak = [as_one, used.processes_of_node].into_iter().any(|all| percent(all) >= MANY_PROCESSES.0);
+    let may_leak = [as_one, used.processes_of_node]
+        .into_iter()
+        .chain(used.limited.iter().copied())
+        .any(|all| percent(all) >= MANY_PROCESSES.0);
     let mut check = processes(used, if may_leak { &consumers } else { &[] });
     if check.outcome != Outcome::Ok {
         let ranked = rank(
@@ -49,12 +52,17 @@ pub fn check(used: &BudgetUse, consumers: impl FnOnce() -> Vec<Consumer>, found:
     found.checks.push(check);
 }
 
-fn memory(BudgetUse { memory, memory_limit, .. }: &BudgetUse) -> Check {
+fn memory(BudgetUse { memory, memory_limit, reserve, .. }: &BudgetUse) -> Check {
     let available = memory_limit.unwrap_or(u64::MAX).saturating_sub(memory.containers.held).min(memory.available);
     // A build gives way.
     let available = available + memory.builds.held;
     let text = format!("{} of {} of memory are available to containers", bytes(available), bytes(memory.total));
-    let advice = format!("{LIMIT}; otherwise the kernel will kill the largest process");
+    let mut advice = format!("{LIMIT}; otherwise the kernel will kill the largest process");
+    if let Reserve::Bytes(reserved) = reserve
+        && *reserved > 2 * memory.of_host()
+    {
+        advice = format!("lower the daemon's --reserved-memory of {}, or {advice}", bytes(*reserved));
+    }
     let below = |(share, bytes): (u64, u64)| available < bytes.min(memory.total / 100 * share);
     match (below(NO_MEMORY), below(LITTLE_MEMORY)) {
         (true, _) => Check::failed("memory", text, advice),
@@ -81,7 +89,7 @@ fn processes(used: &BudgetUse, consumers: &[Consumer]) -> Check {
     let mut fullest = ("the node has".to_owned(), used.processes_of_node);
     let single = consumers.iter().map(|one| (format!("{} has", one.owner), one.processes));
     for other in single.chain([("containers have".to_owned(), used.processes)]) {
-        if percent(other.1) > percent(fullest.1) {
+        if percent(other.1) >= percent(fullest.1) {
             fullest = other;
         }
     }
@@ -147,5 +155,13 @@ mod tests {
         let seen = "service cron has 2000 of 2000 processes and threads; the largest are service cron (2000), the host \
                     and skep (90), service db (10)";
         assert_eq!((found.checks[1].outcome, &*found.checks[1].seen), (Outcome::Failed, seen));
+    }
+
+    #[test]
+    fn a_small_limit_of_its_own_counts_too() {
+        let (processes, mut found) = (Processes { current: 40, limit: Some(40) }, Resources::default());
+        let used = BudgetUse { limited: vec![processes], ..BudgetUse::default() };
+        check(&used, || vec![Consumer { owner: Owner::Service("web".into()), memory: 0, processes }], &mut found);
+        assert_eq!(found.culprits, ["service web"]);
     }
 }

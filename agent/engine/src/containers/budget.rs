@@ -21,8 +21,9 @@ const MAX_KILLS: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Budget {
-    /// Locked while limits are written.
-    reserve: OnceLock<Mutex<Reserve>>,
+    reserve: OnceLock<Reserve>,
+    /// Held while limits are written.
+    writing: Mutex<()>,
     /// The latest of each kind, oldest first.
     kills: Mutex<VecDeque<(Instant, Kill)>>,
 }
@@ -49,6 +50,9 @@ pub struct BudgetUse {
     pub memory_limit: Option<u64>,
     pub processes: Processes,
     pub processes_of_node: Processes,
+    /// Of the containers that have a limit of their own.
+    pub limited: Vec<Processes>,
+    pub reserve: Reserve,
     /// The latest first.
     pub kills: Vec<Kill>,
 }
@@ -94,7 +98,7 @@ impl Inner {
 
     fn enforce_budget(&self) -> io::Result<()> {
         let Some(reserve) = self.budget.reserve.get() else { return Ok(()) };
-        let reserve = reserve.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.budget.writing.lock().unwrap_or_else(PoisonError::into_inner);
         budget::enforce(&self.cgroups, *reserve)
     }
 }
@@ -102,7 +106,7 @@ impl Inner {
 impl Containers {
     /// Keeps a budget from now on, also for the containers that an earlier release has started.
     pub async fn keep_budget(&self, reserve: Reserve) -> io::Result<()> {
-        self.inner.budget.reserve.get_or_init(|| Mutex::new(reserve));
+        self.inner.budget.reserve.get_or_init(|| reserve);
         let this = self.clone();
         blocking(move || {
             this.inner.enforce_budget()?;
@@ -142,12 +146,21 @@ impl Containers {
         own.map(|limit| (limit, true)).into_iter().chain(shared.map(|limit| (limit, false))).min()
     }
 
-    /// Blocks, for a time that does not depend on the number of containers.
+    /// Blocks.
     pub fn budget_use(&self) -> io::Result<BudgetUse> {
         let cgroups = &self.inner.cgroups;
         self.inner.budget.kills().retain(|(at, _)| at.elapsed() < KILLS_SHOWN);
         let kills = self.inner.budget.kills().iter().rev().map(|(_, kill)| kill.clone()).collect();
+        let mut limited = self.entries();
+        limited.retain(|entry| {
+            entry.read(|record| record.config.resources.limits.as_ref().is_some_and(|own| own.pids > 0))
+        });
         Ok(BudgetUse {
+            limited: limited
+                .iter()
+                .map(|entry| budget::processes(&self.cgroups_of(entry), &entry.id.to_string()))
+                .collect(),
+            reserve: self.inner.budget.reserve.get().copied().unwrap_or_default(),
             memory: budget::memory(cgroups)?,
             memory_limit: budget::memory_limit(cgroups, ALL),
             processes: budget::processes(cgroups, ALL),

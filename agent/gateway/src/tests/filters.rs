@@ -213,7 +213,7 @@ async fn cors_names_what_a_wildcard_allows_and_always_varies_by_origin() {
     assert_eq!(header(&answer, "access-control-allow-headers"), ["x-a"]);
     let answer = node.get("a", "/", "Origin: https://b\r\n").await;
     assert_eq!(header(&answer, "vary"), ["Cookie", "Origin"]);
-    assert_has(header(&answer, "access-control-expose-headers")[0], "date");
+    assert_has(header(&answer, "access-control-expose-headers")[0], ", vary");
 }
 
 #[tokio::test]

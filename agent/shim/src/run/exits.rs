@@ -1,6 +1,6 @@
 //! Handles exits: reaps children, delivers their last output, and notifies clients.
 
-use std::io;
+use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use crate::protocol::{Answer, EXIT, ExitRecord, Exited, FORMAT};
@@ -120,7 +120,8 @@ impl Shim {
             }
             // Without the record, a restarted daemon assumes that the shim was killed. Nothing better can be done here.
             if let Err(e) = process::write_atomically(&self.dir.join(EXIT), &exit.encode_to_vec()) {
-                eprintln!("writing the exit record: {e}");
+                // `eprintln!` would panic on the same full disk, before the clients have the exit code.
+                _ = writeln!(io::stderr(), "writing the exit record: {e}");
             }
         }
         let exited = Exited { exec: process.exec, exit: Some(exit) };

@@ -1,6 +1,5 @@
 //! Containers that crash or are unhealthy while their task continues.
 
-use skep_proto::command_line::quote;
 use skep_proto::model::Task;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
@@ -8,7 +7,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::quantity::count;
 
 use super::failure::summary;
-use super::services::{has_other_task_spec, more_memory, rollback};
+use super::services::{has_other_task_spec, health_output, more_memory, rollback};
 use super::{Outputs, about_service, outage};
 use crate::overview::{Condition, Overview, ServiceOverview};
 
@@ -35,8 +34,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         advice.push(more_memory(service));
     }
     if code == Code::ServiceUnhealthy {
-        advice
-            .push(Advice::command("See what the check has printed", format!("skep service failures {}", quote(name))));
+        advice.push(health_output(name));
     }
     advice.push(Advice::logs(name));
     let node = task.node.and_then(|id| overview.node_of(id));

@@ -23,13 +23,19 @@ const ROLLBACK_SHOWN: Duration = Duration::from_secs(3600);
 const COUNTED: Duration = Duration::from_secs(600);
 
 pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
-    let outage = recovering(overview, service).or_else(|| outage::find(overview, service));
+    let mut outage = recovering(overview, service).or_else(|| outage::find(overview, service));
+    let restarting = restarts::find(overview, service);
+    if let (Some(outage), Some(restarting)) = (&mut outage, &restarting)
+        && outage.code == Code::ServiceNotRunning
+    {
+        *outage = Finding { code: Code::ServiceNotRunning, outcome: outage.outcome, ..restarting.clone() };
+    }
     let candidates = [
         unplaced(overview, service),
         in_place::find(overview, service, outputs).or_else(|| failing(overview, service, outputs)),
         dependencies::find(overview, service),
         outage_or_update(outage, stopped_update(overview, service)),
-        restarts::find(overview, service),
+        restarting,
     ];
     // The first of the worst, so that a warning hides no failure.
     let mut found = candidates.into_iter().flatten().min_by_key(|finding| Reverse(finding.outcome))?;
@@ -176,6 +182,9 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
         if reason.is_some_and(Reason::is_out_of_memory) {
             advice.push(more_memory(service));
         }
+        if matches!(reason, Some(Reason::Unhealthy { .. })) {
+            advice.push(health_output(name));
+        }
         advice.push(Advice::logs(name));
         let end = summary(last);
         let problem = match recent.len() {
@@ -206,6 +215,10 @@ pub fn more_memory(service: &ServiceOverview) -> Advice {
             format!("docker service update --limit-memory {}M {}", 2 * mib, quote(service.name())),
         ),
     }
+}
+
+pub fn health_output(service: &str) -> Advice {
+    Advice::command("See what the check has printed", format!("skep service failures {}", quote(service)))
 }
 
 pub fn rollback(service: &str) -> Advice {

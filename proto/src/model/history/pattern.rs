@@ -12,8 +12,9 @@ const MAX_TEXT: usize = 1024;
 /// Bytes of its compiled form.
 const MAX_COMPILED: usize = 2 << 20;
 
-/// Control sequences of terminals, such as colours (ECMA-48, section 5.4).
-static ESCAPES: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\x1b\[[0-?]*[ -/]*[@-~]").expect("a test uses it"));
+/// Control sequences of terminals, such as colours (ECMA-48, section 5.4), and the reset of `tput sgr0`.
+static ESCAPES: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\x1b(\[[0-?]*[ -/]*[@-~]|\(B)").expect("a test uses it"));
 
 /// Matches single lines as they were written, or as a terminal shows them, in linear time.
 #[derive(Debug, Clone)]
@@ -67,7 +68,7 @@ mod tests {
 
     #[test]
     fn colours_hide_no_match() {
-        let line = b"\x1b[1;31mERROR\x1b[0m: db\n";
+        let line = b"\x1b[1;31mERROR\x1b(B\x1b[m: db\n";
         let finds = |text| Pattern::new(text).is_ok_and(|one| one.candidate(line).is_some() && one.matches(line));
         assert_eq!(["^ERROR: db$", "31mERROR", "ERROR: web"].map(finds), [true, true, false]);
     }

@@ -8,6 +8,7 @@ use hyper::header::{
 };
 use hyper::http::request::Parts;
 use skep_proto::model::route::filters::cors::Cors;
+use skep_proto::model::route::filters::headers::Header;
 
 use super::{remove, value};
 
@@ -40,7 +41,7 @@ impl Asked {
     }
 
     /// The route decides alone: a task's own headers would allow more, or be sent twice, which browsers refuse.
-    pub fn answer(self, cors: &Cors, headers: &mut HeaderMap) {
+    pub fn answer(self, cors: &Cors, added: &[Header], headers: &mut HeaderMap) {
         remove(headers, |name| name.starts_with("access-control-"));
         let Some(origin) = self.origin else { return };
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
@@ -59,7 +60,7 @@ impl Asked {
             headers.insert(ACCESS_CONTROL_MAX_AGE, cors.max_age.as_secs().into());
         } else if cors.has_credentials && has_wildcard(&cors.expose) {
             let names = headers.keys().map(|name| name.as_str()).filter(|name| !name.starts_with("access-control-"));
-            let names = value(&Vec::from_iter(names).join(", "));
+            let names = value(&Vec::from_iter(names.chain(added.iter().map(|header| &*header.name))).join(", "));
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, names);
         } else if !cors.expose.is_empty() {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, value(&cors.expose));

@@ -40,7 +40,7 @@ impl ResponseFilters {
     pub fn apply(self, response: &mut Response<Answer>) {
         let headers = response.headers_mut();
         if let Some(cors) = &self.filters.cors {
-            self.cors.answer(cors, headers);
+            self.cors.answer(cors, &self.filters.response_headers, headers);
         }
         // RFC 6797 section 7.2 forbids it over plain HTTP.
         if let Some(hsts) = self.filters.hsts.as_ref().filter(|_| self.is_https) {
