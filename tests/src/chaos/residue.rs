@@ -29,7 +29,10 @@ impl Residue {
         add("neighbour", ip(&["neigh", "show", "nud", "permanent"])?.lines().map(|l| l.trim().into()).collect());
         let rules = lab.lab(&format!("exec {node} -- nft --stateless list ruleset"))?;
         add("nft", nft_lines(&rules));
-        add("cgroup", cgroups(&format!("{}/{node}", lab.cgroup())));
+        let parent = format!("{}/{node}", lab.cgroup());
+        // A node keeps the one parent of all builds after its first build. The cgroups of steps, below it, count.
+        let builds = format!("{parent}/builds");
+        add("cgroup", cgroups(&parent).into_iter().filter(|path| !path.ends_with(&builds)).collect());
         let root = lab.daemon_root(node);
         add("container", entries(&root.join("containers")));
         add("network", entries(&root.join("network")));
