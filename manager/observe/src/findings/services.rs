@@ -28,7 +28,8 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
     if let (Some(outage), Some(restarting)) = (&mut outage, &restarting)
         && outage.code == Code::ServiceNotRunning
     {
-        *outage = Finding { code: Code::ServiceNotRunning, outcome: outage.outcome, ..restarting.clone() };
+        outage.cause.clone_from(&restarting.cause);
+        outage.advice.clone_from(&restarting.advice);
     }
     let candidates = [
         unplaced(overview, service),
