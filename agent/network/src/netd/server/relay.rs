@@ -42,7 +42,7 @@ impl Relay {
         Ok(Self { stop, close: Some(close) })
     }
 
-    /// Accepts no more connections, but lets those in progress continue.
+    /// Closes the listener. Established connections stay open.
     pub fn drain(mut self) {
         self.close = None;
     }
