@@ -99,6 +99,12 @@ pub fn changed_for(
         .restore(&mut spec);
         if applied.is_none() {
             keep_image_names(&mut spec, &old.spec);
+            // Docker's settings of an update take the place of the manifest's.
+            if let Some(order) = &mut spec.order
+                && spec.update != old.spec.update
+            {
+                order.pace = None;
+            }
         }
         read_settings(&mut spec, Some(&old.spec))?;
     }

@@ -13,6 +13,11 @@ pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Re
 
 /// A manager of an earlier release would drop the field.
 pub fn store_order_for_all(spec: &mut ServiceSpec, state: &State) {
+    if let Some(order) = &mut spec.order
+        && !state.supports(Feature::Rollouts)
+    {
+        order.pace = None;
+    }
     if !state.supports(Feature::TaskOrder) {
         order::move_to_labels(spec);
     }

@@ -9,7 +9,9 @@ use skep_proto::model::{ContainerId, NodeId, ServiceId, Task, TaskId, TaskState}
 use super::lookup::{has_labels, starts_with_any};
 use super::{Control, lookup};
 use crate::orchestrator::irreplaceable::why_kept;
-use crate::store::{Change, Changes, Reference, State, Store};
+use crate::orchestrator::revision;
+use crate::reconcile::Env;
+use crate::store::{Changes, Reference, State, Store};
 
 impl Control {
     pub(super) async fn tasks(&self, filter: &TaskFilter) -> Result<Vec<TaskView>, ControlError> {
@@ -47,13 +49,8 @@ impl Control {
 impl Control {
     /// Stops a live task, which the orchestrator then replaces. Deletes the record of a task that has ended.
     pub(super) async fn stop_task(&self, id: TaskId) -> Result<(), ControlError> {
-        self.change_latest(|state| {
-            let Some(task) = state.reference(id) else { return Ok(None) };
-            let change = state.row(task).and_then(|row| {
-                let to = if row.state.is_terminal() { TaskState::Remove } else { TaskState::Shutdown };
-                (row.desired < to).then_some(Change::Desire { task, if_version: row.version, to })
-            });
-            Ok(change)
+        self.change_latest_together(|state| {
+            Ok(revision::stop_task(state, id, &mut Env { now: state.now(), rng: &mut rand::rng() }))
         })
         .await
     }

@@ -2,7 +2,7 @@
 
 use super::slot::{Occupied, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
-use super::{Creation, Input, MustMove, Start, must_move, takes_tasks};
+use super::{Creation, Input, MustMove, Start, must_move, revision, takes_tasks};
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Group, Reference};
@@ -16,19 +16,20 @@ pub(super) fn plan(input: &Input<'_>, env: &mut Env<'_>) -> Plan {
         let slot = slots.remove(&node.handle()).unwrap_or_default();
         input.start_ready(&slot, env, &mut plan);
         let is_wanted = takes_tasks(record) && suits(record, &input.service.spec.task);
-        let mut replace = |start, restarts, env: &mut Env<'_>| {
-            let creation = input.create(Creation::on_node(node, start, restarts), env);
+        let current = input.service.spec_version;
+        let mut replace = |version, start, restarts, env: &mut Env<'_>| {
+            let creation = input.create_of(version, Creation::on_node(node, start, restarts), env);
             plan.groups.push(slot.replace(creation));
         };
         match judge(input, &slot, env) {
             Verdict::Occupied(occupant) => occupied.push(OccupiedSlot { number: 0, occupant, slot }),
-            Verdict::Empty if is_wanted => replace(Start::Now, Vec::new(), env),
+            Verdict::Empty if is_wanted => replace(current, Start::Now, Vec::new(), env),
             Verdict::Replace { at, restarts } if is_wanted => {
                 replaced += 1;
-                replace(Start::not_before(at, env.now), restarts, env);
+                replace(revision::of_replacement(input, &slot, 0), Start::not_before(at, env.now), restarts, env);
             }
             Verdict::Finished | Verdict::Wait { .. } if is_wanted && slot.is_outdated(input.service) => {
-                replace(Start::Now, Vec::new(), env);
+                replace(current, Start::Now, Vec::new(), env);
             }
             Verdict::Wait { until } if is_wanted => {
                 replaced += 1;

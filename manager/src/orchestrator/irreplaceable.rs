@@ -17,7 +17,7 @@ use skep_proto::model::{TaskId, TaskState, Timestamp};
 
 use super::restart::Decision;
 use super::slot::{self, Slot};
-use super::{Creation, Input, MustMove, Start, desire, must_move, remove};
+use super::{Creation, Input, MustMove, Start, desire, must_move, remove, revision};
 use crate::orchestrator::departure::is_handed_over;
 use crate::placement::budget::{self, Kept};
 use crate::placement::eviction;
@@ -144,10 +144,10 @@ impl Hold {
             Self::End(change) => return plan.groups.push(Group::of(change)),
             Self::Keep(handle) => handle,
         };
+        let current = input.service.spec_version;
+        let version = input.state.row_at(kept).map_or(current, |row| revision::of_standby(input, row));
         let has_standby = slot.newest_live().is_some_and(|(handle, row)| {
-            is_standby(input, handle, row)
-                && row.spec_version == input.service.spec_version
-                && must_move(input.state, row).is_none()
+            is_standby(input, handle, row) && row.spec_version == version && must_move(input.state, row).is_none()
         });
         if has_standby {
             return;
@@ -163,7 +163,7 @@ impl Hold {
         };
         let others = slot.tasks().filter(|(handle, _)| *handle != kept);
         let stops = others.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
-        let standby = input.create(Creation::in_slot(number, Start::AfterOthers, restarts), env);
+        let standby = input.create_of(version, Creation::in_slot(number, Start::AfterOthers, restarts), env);
         plan.groups.push(stops.chain([standby]).collect::<Vec<_>>().into());
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use skep_proto::model::kube::order::Members;
 
 use super::slot::{Slot, Verdict};
-use super::{Input, MustMove, must_move};
+use super::{Input, MustMove, must_move, paced};
 
 /// The slots that are not empty.
 type Judged<'a> = BTreeMap<u32, (Verdict, Slot<'a>)>;
@@ -40,5 +40,5 @@ pub(super) fn missing(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
 }
 
 fn is_ready(input: &Input<'_>, (verdict, _): &(Verdict, Slot<'_>)) -> bool {
-    matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running && input.state.is_ready(occupant.newest))
+    matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running && paced::is_available(input, occupant.newest))
 }

@@ -2,7 +2,7 @@
 //!
 //! [`plan`] decides for one service. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts
 //! as a slot of a global service. The number of slots, and how fast an update proceeds, is decided over all slots
-//! (`replicated`, `global`, [`job`], `update`).
+//! (`replicated`, `global`, [`job`], `update`, and `paced` for the workloads of Kubernetes).
 
 pub(crate) mod departure;
 pub mod dependency;
@@ -11,10 +11,12 @@ pub mod in_place;
 pub mod irreplaceable;
 pub mod job;
 mod members;
+mod paced;
 pub mod rebalance;
 pub mod release;
 mod replicated;
 pub mod restart;
+pub(crate) mod revision;
 pub mod rollout;
 pub mod slot;
 #[cfg(test)]
@@ -118,13 +120,15 @@ pub(crate) struct Input<'a> {
     pub is_previous: bool,
     /// No task of the spec in force may start yet ([`update::awaits_old_tasks`]).
     pub recreates: bool,
+    /// See [`revision::stalled_at`].
+    pub stalled_at: Option<u64>,
 }
 
 /// Plans the service with that handle.
 pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
     let Some((service, reference)) = found else { return Plan::default() };
-    let mut input = Input { state, reference, service, waits: false, is_previous: false, recreates: false };
+    let mut input = Input::new(state, reference, service);
     if service.pending_delete {
         return remove_all(&input);
     }
@@ -149,6 +153,7 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     }
     input.waits = (is_held && !input.is_previous) || input.delays_restart(env.now, &mut plan);
     input.recreates = update::awaits_old_tasks(&input);
+    input.stalled_at = revision::stalled_at(&input);
     let of_tasks = match service.spec.mode {
         ServiceMode::Replicated { replicas } => replicated::plan(&input, replicas, env),
         ServiceMode::Global => global::plan(&input, env),
@@ -221,7 +226,15 @@ impl Creation {
     }
 }
 
-impl Input<'_> {
+impl<'a> Input<'a> {
+    fn new(state: &'a State, reference: ServiceRef, service: &'a Service) -> Self {
+        Self { state, reference, service, waits: false, is_previous: false, recreates: false, stalled_at: None }
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (u32, &'a TaskRow)> {
+        self.state.rows_of_service(self.reference).filter(|(_, row)| !row.is_step())
+    }
+
     /// Whether tasks of a cleared spec still wait for dependencies.
     fn delays_restart(&self, now: Timestamp, plan: &mut Plan) -> bool {
         if !dependency::delays_restart(self.state, self.service, now) {
@@ -238,9 +251,10 @@ impl Input<'_> {
         self.create_of(self.service.spec_version, creation, env)
     }
 
-    /// Creates a task that gets the ordinary requests: during a canary release, one of the stable spec.
-    pub(crate) fn create_serving(&self, creation: Creation, env: &mut Env<'_>) -> Change {
-        self.create_of(self.stable_version().unwrap_or(self.service.spec_version), creation, env)
+    /// Creates a task that gets the ordinary requests, in place of those of the slot.
+    pub(crate) fn create_serving(&self, slot: &Slot<'_>, creation: Creation, env: &mut Env<'_>) -> Change {
+        let version = self.stable_version().unwrap_or_else(|| revision::of_replacement(self, slot, creation.slot));
+        self.create_of(version, creation, env)
     }
 
     fn stable_version(&self) -> Option<u64> {
@@ -272,12 +286,13 @@ impl Input<'_> {
 
     /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume or have one address.
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
-        let spec = &self.service.spec.task;
-        let has_fixed_address = |row: &TaskRow| self.state.spec_of(row).is_some_and(|old| old.task.has_fixed_address());
-        let conflicts =
-            |row: &TaskRow| has_fixed_address(row) || mounts::conflicts(self.state, self.service, spec, row.slot, row);
         // A task that still waits for a node would start together with its replacement.
-        if slot.tasks().any(|(_, row)| !row.is_dead() && conflicts(row)) { UpdateOrder::StopFirst } else { wanted }
+        if slot.tasks().any(|(_, row)| !row.is_dead() && self.conflicts(row)) { UpdateOrder::StopFirst } else { wanted }
+    }
+
+    fn conflicts(&self, row: &TaskRow) -> bool {
+        self.state.spec_of(row).is_some_and(|old| old.task.has_fixed_address())
+            || mounts::conflicts(self.state, self.service, &self.service.spec.task, row.slot, row)
     }
 
     /// Starts prepared tasks of a slot that may start, and plans again when the next one is due.

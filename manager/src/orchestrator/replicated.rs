@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::TaskState;
-use skep_proto::model::kube::order::Order;
+use skep_proto::model::kube::order::{Order, Pace};
 use skep_proto::model::service::UpdateOrder;
 use skep_proto::model::volume::VolumeUser;
 
@@ -12,7 +12,7 @@ use super::irreplaceable::{Hold, Holds};
 use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
-use super::{Creation, Input, MustMove, Start, desire, in_place, members, must_move, rebalance, remove};
+use super::{Creation, Input, MustMove, Start, desire, in_place, members, must_move, paced, rebalance, remove};
 use crate::placement::{budget, mounts};
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, TaskRow};
@@ -25,6 +25,7 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     kept.extend(in_place::kept(input));
     let (mut holds, mut held) = (Holds::new(input, &kept), BTreeMap::new());
     let members = Order::of(&input.service.spec).members;
+    let (surges, mut vacated) = (paced::surges(input), BTreeMap::new());
     // A member never runs twice.
     let mut still_running = BTreeSet::new();
     for (number, slot) in Slot::all(input.state, input.reference) {
@@ -33,26 +34,24 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
             still_running.insert(number);
         }
         let verdict = slot.judge_keeping(input.state, env.now, &kept);
-        let hold = holds.judge(&slot, number, env.now);
-        if hold == Hold::None {
-            input.start_ready(&slot, env, &mut plan);
-        } else {
-            held.insert(number, hold);
+        if !surges {
+            held.insert(number, start_or_hold(input, &mut holds, (number, &slot), env, &mut plan));
         }
-        if verdict != Verdict::Empty {
+        if verdict == Verdict::Empty {
+            vacated.insert(number, slot);
+        } else {
             judged.insert(number, (verdict, slot));
         }
     }
 
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
     let highest = u32::try_from(replicas).unwrap_or(u32::MAX);
-    let start = |number, otherwise| if still_running.contains(&number) { Start::AfterOthers } else { otherwise };
     let (surplus, waiting) = match members {
         Some(members) => members::surplus(input, members, &judged, highest),
         None => {
             let count = judged.len().saturating_sub(wanted);
             (
-                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(&judged, count)),
+                removal_order_with_data(input, &judged, count).unwrap_or_else(|| removal_order(input, &judged, count)),
                 Vec::new(),
             )
         }
@@ -69,45 +68,88 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
         None => (1..).filter(|number| !judged.contains_key(number)).take(wanted.saturating_sub(judged.len())).collect(),
     };
     for number in missing {
-        let creation = Creation::in_slot(number, start(number, Start::Now), Vec::new());
-        plan.groups.push(Group::of(input.create_serving(creation, env)));
+        let start = if still_running.contains(&number) { Start::AfterOthers } else { Start::Now };
+        let (slot, creation) =
+            (vacated.remove(&number).unwrap_or_default(), Creation::in_slot(number, start, Vec::new()));
+        plan.groups.push(Group::of(input.create_serving(&slot, creation, env)));
     }
 
-    let (mut occupied, mut replaced) = (Vec::new(), 0);
-    for (number, (verdict, slot)) in judged {
-        if let Some(hold) = held.remove(&number) {
-            replaced += 1;
-            hold.plan(input, &slot, number, env, &mut plan);
-            continue;
-        }
-        match verdict {
-            Verdict::Replace { .. } if moves_start_first(input, &slot) => {
-                replaced += 1;
-                start_elsewhere(input, number, &slot, env, &mut plan);
-            }
-            Verdict::Replace { at, restarts } => {
-                replaced += 1;
-                let creation = Creation::in_slot(number, start(number, Start::not_before(at, env.now)), restarts);
-                plan.groups.push(slot.replace(input.create_serving(creation, env)));
-            }
-            Verdict::Occupied(occupant) => occupied.push(OccupiedSlot { number, occupant, slot }),
-            Verdict::Finished | Verdict::Wait { .. } if slot.is_outdated(input.service) => {
-                // The new spec may succeed where the old one failed.
-                let creation = Creation::in_slot(number, Start::Now, Vec::new());
-                plan.groups.push(slot.replace(input.create(creation, env)));
-            }
-            Verdict::Wait { until } => {
-                replaced += 1;
-                plan.recheck(until);
-            }
-            Verdict::Finished | Verdict::Empty => {}
-        }
+    if surges {
+        paced::surge::plan(input, judged.into_values().map(|(_, slot)| slot), &kept, env, &mut plan);
+        return plan;
     }
+    let mut tended = Tended::default();
+    for (number, (verdict, slot)) in judged {
+        let hold = held.remove(&number).unwrap_or(Hold::None);
+        tended.add(input, (number, slot), (verdict, hold), still_running.contains(&number), env, &mut plan);
+    }
+    let Tended { occupied, replaced, .. } = tended;
     update::plan(input, &occupied, replaced, env, &mut plan);
     if plan.groups.is_empty() && replaced == 0 && occupied.len() == wanted && !input.is_previous {
         rebalance::plan(input, &occupied, env, &mut plan);
     }
     plan
+}
+
+/// Starts the prepared tasks of a slot, unless its running task is held.
+pub(super) fn start_or_hold(
+    input: &Input<'_>,
+    holds: &mut Holds<'_>,
+    (number, slot): (u32, &Slot<'_>),
+    env: &Env<'_>,
+    plan: &mut Plan,
+) -> Hold {
+    let hold = holds.judge(slot, number, env.now);
+    if hold == Hold::None {
+        input.start_ready(slot, env, plan);
+    }
+    hold
+}
+
+/// The slots that stay.
+#[derive(Default)]
+pub(super) struct Tended<'a> {
+    pub occupied: Vec<OccupiedSlot<'a>>,
+    /// The number of those whose task is being replaced.
+    pub replaced: usize,
+    /// See [`paced::surges`].
+    pub surges: bool,
+}
+
+impl<'a> Tended<'a> {
+    /// Replaces the slot's task if it needs that. With `waits`, the next one starts only after its end.
+    pub fn add(
+        &mut self,
+        input: &Input<'_>,
+        (number, slot): (u32, Slot<'a>),
+        (verdict, hold): (Verdict, Hold),
+        waits: bool,
+        env: &mut Env<'_>,
+        plan: &mut Plan,
+    ) {
+        let order = Order::of(&input.service.spec);
+        // The new spec may succeed where the old one failed. A surge takes that step in its turn.
+        let may_move = order.updates(number) && !self.surges;
+        match verdict {
+            _ if hold != Hold::None => hold.plan(input, &slot, number, env, plan),
+            Verdict::Replace { .. } if moves_start_first(input, &slot) => {
+                start_elsewhere(input, number, &slot, env, plan)
+            }
+            Verdict::Replace { at, restarts } => {
+                let start = if waits { Start::AfterOthers } else { Start::not_before(at, env.now) };
+                let creation = Creation::in_slot(number, start, restarts);
+                plan.groups.push(slot.replace(input.create_serving(&slot, creation, env)));
+            }
+            Verdict::Occupied(occupant) => return self.occupied.push(OccupiedSlot { number, occupant, slot }),
+            Verdict::Finished | Verdict::Wait { .. } if may_move && slot.is_outdated(input.service) => {
+                let creation = Creation::in_slot(number, Start::Now, Vec::new());
+                return plan.groups.push(slot.replace(input.create(creation, env)));
+            }
+            Verdict::Wait { until } => plan.recheck(until),
+            Verdict::Finished | Verdict::Empty => return,
+        }
+        self.replaced += 1;
+    }
 }
 
 /// Whether a task that must leave its node keeps running until its replacement runs: if updates start first, moves do
@@ -129,7 +171,7 @@ fn start_elsewhere(input: &Input<'_>, number: u32, slot: &Slot<'_>, env: &mut En
         Some(Decision::Wait { until }) => return plan.recheck(until),
         Some(Decision::Replace { at, restarts }) => (Start::not_before(Some(at), env.now), restarts),
     };
-    let creation = input.create_serving(Creation::in_slot(number, start, restarts), env);
+    let creation = input.create_serving(slot, Creation::in_slot(number, start, restarts), env);
     let dead = slot.tasks().filter(|(_, row)| row.is_dead());
     let stops = dead.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
     plan.groups.push(stops.chain([creation]).collect::<Vec<_>>().into());
@@ -160,13 +202,16 @@ fn removal_order_with_data(
 
 /// The first `count` slots to remove: those that do not run first, then those on the fullest nodes, the highest number
 /// first. A node counts as less full with each slot removed before.
-fn removal_order(judged: &BTreeMap<u32, (Verdict, Slot<'_>)>, count: usize) -> Vec<u32> {
+fn removal_order(input: &Input<'_>, judged: &BTreeMap<u32, (Verdict, Slot<'_>)>, count: usize) -> Vec<u32> {
     if count == 0 {
         return Vec::new();
     }
     let mut on_node: BTreeMap<Option<u32>, Vec<(bool, Reverse<u32>)>> = BTreeMap::new();
     for (number, (verdict, slot)) in judged {
-        let is_running = matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running);
+        let is_running = match Pace::of(input.service) {
+            Some(_) => slot.tasks().any(|(handle, _)| paced::is_available(input, handle)),
+            None => matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running),
+        };
         let live = slot.tasks().filter(|(_, row)| row.is_live()).filter_map(|(_, row)| row.node);
         let node = live.map(Reference::handle).next_back();
         on_node.entry(node).or_default().push((is_running, Reverse(*number)));

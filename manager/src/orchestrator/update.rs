@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use skep_proto::labels::OBJECT_LABEL;
-use skep_proto::model::kube::order::Order;
+use skep_proto::model::kube::order::{Order, Pace};
 use skep_proto::model::release::Release;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
@@ -20,7 +20,7 @@ use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary
 
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, MustMove, Start, desire, in_place, must_move};
+use super::{Creation, Input, MustMove, Start, desire, in_place, must_move, paced};
 use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
@@ -47,7 +47,7 @@ impl<'a> OccupiedSlot<'a> {
         !self.is_outdated(service) && !self.is_updating(service)
     }
 
-    fn is_outdated(&self, service: &Service) -> bool {
+    pub(super) fn is_outdated(&self, service: &Service) -> bool {
         self.occupant.spec_version != service.spec_version
     }
 
@@ -64,6 +64,9 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
         return stop_older(input, slots, plan);
     }
     let service = input.service;
+    if let Some(pace) = Pace::of(service) {
+        return paced::in_turn::plan(input, pace, slots, replaced, env, plan);
+    }
     let status = service.update_status.as_ref();
     let is_rollback = status.is_some_and(|s| s.state == UpdateState::RollbackStarted);
     let config = config_of(service, is_rollback);
@@ -178,33 +181,47 @@ fn restore_stable(input: &Input<'_>, slot: &OccupiedSlot<'_>, env: &mut Env<'_>,
         Some(Decision::Wait { until }) => return plan.recheck(until),
         Some(Decision::Replace { at, restarts }) => (Start::not_before(Some(at), env.now), restarts),
     };
-    plan.groups.push(slot.slot.replace(input.create_serving(Creation::in_slot(slot.number, start, restarts), env)));
+    plan.groups.push(slot.slot.replace(input.create_of(version, Creation::in_slot(slot.number, start, restarts), env)));
 }
 
-fn config_of(service: &Service, is_rollback: bool) -> UpdateConfig {
+pub(super) fn config_of(service: &Service, is_rollback: bool) -> UpdateConfig {
     let config = if is_rollback { &service.spec.rollback } else { &service.spec.update };
     config.clone().unwrap_or_default()
 }
 
 /// Stops the older tasks of slots whose newest task takes over.
-fn stop_older(input: &Input<'_>, slots: &[OccupiedSlot<'_>], plan: &mut Plan) {
-    for slot in slots.iter().filter(|s| !s.is_outdated(input.service) && !s.occupant.older.is_empty()) {
-        let Some(newest) = slot.newest() else { continue };
-        let starts_after_others = newest.desired == TaskState::Ready
-            && input.state.extra(slot.occupant.newest).is_none_or(|extra| extra.start_ms == 0)
-            && !input.waits;
-        let takes_over = slot.occupant.is_running || (starts_after_others && newest.state >= TaskState::Ready);
-        for (handle, row) in slot.tasks().filter(|(handle, _)| slot.occupant.older.contains(handle)) {
-            if takes_over || placement::needs_room_of(input.state, newest, (handle, row), starts_after_others) {
-                plan.groups.extend(desire(handle, row, TaskState::Shutdown).map(Group::of));
-            }
-        }
-    }
+pub(super) fn stop_older(input: &Input<'_>, slots: &[OccupiedSlot<'_>], plan: &mut Plan) {
+    plan.groups.extend(slots.iter().flat_map(|slot| handover(input, slot)));
+}
+
+/// The stops of a slot's older tasks that are due.
+pub(super) fn handover(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> Vec<Group> {
+    let Some(newest) = slot.newest() else { return Vec::new() };
+    let starts_after_others = newest.desired == TaskState::Ready
+        && input.state.extra(slot.occupant.newest).is_none_or(|extra| extra.start_ms == 0)
+        && !input.waits;
+    let serves = || Pace::of(input.service).is_none() || paced::is_available(input, slot.occupant.newest);
+    let is_due = |(handle, row): &(u32, &TaskRow)| {
+        slot.occupant.older.contains(handle)
+            // A task of an earlier spec takes over only in a move.
+            && (!slot.is_outdated(input.service) || row.spec_version == newest.spec_version)
+            && ((slot.occupant.is_running && serves())
+                || (starts_after_others && newest.state >= TaskState::Ready)
+                || placement::needs_room_of(input.state, newest, (*handle, row), starts_after_others))
+    };
+    let stops = slot.tasks().filter(is_due).filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown));
+    stops.map(Group::of).collect()
 }
 
 /// Creates the new task of a slot. If one has failed already while the old task keeps running, the restart policy
 /// decides on the next one.
-fn replace(input: &Input<'_>, slot: &OccupiedSlot<'_>, order: UpdateOrder, env: &mut Env<'_>, plan: &mut Plan) {
+pub(super) fn replace(
+    input: &Input<'_>,
+    slot: &OccupiedSlot<'_>,
+    order: UpdateOrder,
+    env: &mut Env<'_>,
+    plan: &mut Plan,
+) {
     let service = input.service;
     // The task that serves until the new one takes over. Other tasks of the slot are stopped, to make room for the new
     // one.
@@ -287,7 +304,12 @@ pub(super) fn set_status(
 }
 
 /// The first new task that failed within its monitoring period, if more of them failed than the service accepts.
-fn decisive_failure(input: &Input<'_>, config: &UpdateConfig, began: Timestamp, slots: usize) -> Option<TaskId> {
+pub(super) fn decisive_failure(
+    input: &Input<'_>,
+    config: &UpdateConfig,
+    began: Timestamp,
+    slots: usize,
+) -> Option<TaskId> {
     let version = input.service.spec_version;
     let failed = input.state.rows_of_service(input.reference).filter(|(handle, row)| {
         let is_new = row.spec_version == version && row.created_ms >= began.0;
@@ -306,7 +328,7 @@ fn decisive_failure(input: &Input<'_>, config: &UpdateConfig, began: Timestamp, 
 }
 
 /// Pauses or rolls back after a failure (swarmkit's texts); `None` to continue.
-fn on_failure(
+pub(super) fn on_failure(
     service: &Service,
     action: FailureAction,
     is_rollback: bool,

@@ -430,6 +430,10 @@ impl State {
         if !self.supports(Feature::PodDetails) || is_known || !is_of_pod() {
             return;
         }
+        // A rollout counts from the time at which a pod became ready.
+        if self.supports(Feature::Rollouts) && !self.is_ready(task.handle()) && observed.codes.is_ready() {
+            row.updated_ms = context.at.0;
+        }
         (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());
         if self.spec_of(&row).is_some_and(|spec| spec.task.restarts_in_place) {
             // Its reason ends when it is ready again, and an update watches it from then on.

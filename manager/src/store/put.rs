@@ -7,6 +7,7 @@ use skep_backend::state::DocumentChange;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::order::Pace;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
@@ -224,6 +225,13 @@ impl State {
             // The previous spec is restored, so tasks that were not replaced yet can stay. A job runs again.
             (_, Some(previous)) if !service.spec.mode.is_job() && same_tasks(&previous.spec, &service.spec) => {
                 previous.spec_version
+            }
+            // As with a Deployment's ReplicaSets, the pods of any earlier template can stay.
+            _ if Pace::of(&service).is_some() => {
+                let handle = self.services.reference(service.id).map(Reference::handle);
+                let mut earlier = handle.into_iter().flat_map(|own| self.specs.range((own, 0)..=(own, u64::MAX)));
+                let same = earlier.find(|(_, spec)| spec.tasks > 0 && same_tasks(&spec.service.spec, &service.spec));
+                same.map_or(context.index, |((_, version), _)| *version)
             }
             _ => context.index,
         };

@@ -80,6 +80,11 @@ impl TaskRow {
         self.desired <= TaskState::Running && !self.state.is_terminal()
     }
 
+    /// Whether it was not asked to stop. It may have ended by itself.
+    pub fn is_wanted(&self) -> bool {
+        self.desired <= TaskState::Running
+    }
+
     /// Whether it uses resources of its node.
     pub fn occupies_node(&self) -> bool {
         self.node.is_some() && self.state >= TaskState::Assigned && !self.state.is_terminal()

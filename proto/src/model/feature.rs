@@ -67,6 +67,8 @@ pub enum Feature {
     RestartsInPlace,
     /// [Protection](super::stack::policy) and recovery points of stacks; nodes announce their planned stops.
     StackProtection,
+    /// Rollouts have a [pace](super::kube::order::Pace), and a slot keeps its spec until its update moves it.
+    Rollouts,
 }
 
 impl Feature {
@@ -93,6 +95,7 @@ impl Feature {
             | Self::RestartsInPlace
             | Self::StackProtection
             | Self::WayIn
+            | Self::Rollouts
             | Self::PathProbes => 16,
         }
     }

@@ -36,6 +36,7 @@ use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
 
 use files::CONTENT_LABEL;
 use plan::NETWORK_LABEL;
+use skep_proto::model::feature::Feature;
 
 pub use applied::Applied;
 pub use inputs::{Inputs, read_shared};
@@ -172,6 +173,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
     let shared = (world.records_claims(), world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
+    let shared = (shared, world.managers_support(Feature::Rollouts));
     let routes = (known::digest_of_routes(world), known::lacks_filters(world));
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);

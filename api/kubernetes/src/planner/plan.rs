@@ -9,7 +9,9 @@ use skep_proto::labels::APPLIED_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind, Stored};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::guest::LABEL as GUEST_LABEL;
+use skep_proto::model::kube::order::{Order, PAUSED};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::task::NetworkAttachmentSpec;
 use skep_proto::model::{Document, DocumentId, Labels, NetworkId, Service, ServiceMode, ServiceSpec, route};
@@ -152,8 +154,15 @@ impl Plan {
             return true;
         }
         let applied = Applied::of(&present);
+        if let Some(order) = &mut spec.order
+            && manifest.controls.paused
+            && inputs.world.managers_support(Feature::Rollouts)
+        {
+            order.partition = Some(PAUSED);
+        }
         // A job would run again.
         if applied == wanted || manifest.is("Job") {
+            self.steps.extend(follow_order(inputs.world, &present, &spec));
             return false;
         }
         if is_rolled_back(&present, &wanted) {
@@ -266,6 +275,23 @@ impl Plan {
             self.steps.push(Step::RemoveDocument(record.id, record.meta.version));
         }
     }
+}
+
+/// Adds the part of the order that [`Applied`] does not cover, since earlier releases lack it. A rollout that one of
+/// them has paused stays so until its manifest changes: an upgrade replaces no pod.
+fn follow_order(world: &World, present: &Service, wanted: &ServiceSpec) -> Option<Step> {
+    let (known, wanted_order) = (Order::of(&present.spec), wanted.order?);
+    let is_paused = present
+        .update_status
+        .as_ref()
+        .is_some_and(|update| matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused));
+    let mut order = known;
+    if !is_paused && present.spec.update == wanted.update {
+        order.pace = wanted_order.pace;
+    }
+    let spec = || ServiceSpec { order: Some(order), ..present.spec.clone() };
+    (order != known && world.managers_support(Feature::Rollouts))
+        .then(|| Step::UpdateService(present.id, present.meta.version, spec()))
 }
 
 /// The spec of a service that remains as a plain Docker service, after `--cascade=orphan`.

@@ -93,7 +93,11 @@ impl World {
 
     /// Whether every manager that may lead finishes deletions, and knows custom resources and the records of pods.
     pub fn has_life_cycle(&self) -> bool {
-        self.0.nodes().iter().all(|node| node.manager.is_none() || node.supports(Feature::ObjectLifeCycle))
+        self.managers_support(Feature::ObjectLifeCycle)
+    }
+
+    pub fn managers_support(&self, feature: Feature) -> bool {
+        self.0.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
     }
 
     /// The object of a document, which need not be this version's.

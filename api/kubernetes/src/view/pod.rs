@@ -50,7 +50,8 @@ impl Place<'_> {
                 let is_alone = !others().any(|other| !other.status.state.is_terminal());
                 is_newest && (is_alone || self.spec_version == Some(task.spec_version))
             }
-            _ => true,
+            // No node will report the end of a task that was stopped before it had one.
+            state => state >= TaskState::Assigned || task.desired <= TaskState::Running,
         }
     }
 
@@ -257,8 +258,8 @@ impl World {
             named.retain(|service| services.contains(&service.spec.annotations.name));
         }
         let tasks = named.iter().flat_map(|service| self.0.tasks_of(service.id)).filter(is_it);
-        let newest = tasks.max_by_key(|task| task.meta.created_at)?;
-        self.with_place(&newest, |place| place.is_shown(&newest)).then_some(PodTask { task: newest })
+        let shown = tasks.filter(|task| self.with_place(task, |place| place.is_shown(task)));
+        shown.max_by_key(|task| task.meta.created_at).map(|task| PodTask { task })
     }
 
     /// What a pod has in common with the others of its service and template: labels, controller and `spec`.

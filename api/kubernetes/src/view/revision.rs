@@ -153,12 +153,12 @@ impl World {
             let of_task = |task: &Task| task.service_labels.get(TEMPLATE_LABEL).map_or(is_newest, |of| of == hash);
             let own: Vec<Task> = tasks.into_iter().filter(of_task).collect();
             let counts = Counts::of(&service, &own, service.iteration());
-            Some((if is_newest { counts.desired } else { 0 }, counts.live, counts.ready))
+            Some((if is_newest { counts.desired } else { 0 }, counts.live, counts.ready, counts.available))
         });
-        let (desired, live, ready) = counts.unwrap_or_default();
+        let (desired, live, ready, available) = counts.unwrap_or_default();
         object["spec"]["replicas"] = json!(if live > 0 && desired == 0 { live } else { desired });
         object["status"] = json!({"observedGeneration": 1, "replicas": live, "fullyLabeledReplicas": live,
-            "readyReplicas": ready, "availableReplicas": ready});
+            "readyReplicas": ready, "availableReplicas": available});
         object
     }
 }

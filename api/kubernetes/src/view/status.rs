@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use skep_proto::model::kube::order::Order;
+use skep_proto::model::kube::order::{Order, PAUSED, Pace};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Service, ServiceMode, Task, TaskState, Timestamp};
 
@@ -21,6 +21,8 @@ pub struct Counts {
     pub updated: u64,
     pub ready: u64,
     pub ready_updated: u64,
+    /// Ready for `minReadySeconds`.
+    pub available: u64,
     pub succeeded: u64,
     pub failed: u64,
     /// The latest change of a live task.
@@ -50,6 +52,8 @@ impl Counts {
                 counts.live += 1;
                 counts.updated += u64::from(is_updated);
                 counts.ready += u64::from(is_ready);
+                let is_young = is_updated && Pace::available_at(service, task.meta.updated_at).is_some();
+                counts.available += u64::from(is_ready && !is_young);
                 counts.ready_updated += u64::from(is_ready && is_updated);
                 counts.changed_at = counts.changed_at.max(task.status.at);
             }
@@ -63,13 +67,14 @@ impl Counts {
     }
 }
 
-/// The tasks that are the pods of a StatefulSet. An update prepares the next task of a slot while the present one
-/// runs, and the pod of that name is the newer one.
+/// One task for each member of a StatefulSet, or node of a DaemonSet. An update prepares the next task of a slot while
+/// the present one runs, and the newer one counts. Of two daemons that both run, the older one does.
 pub fn members(tasks: &[Task]) -> Vec<Task> {
     let mut newest: BTreeMap<_, &Task> = BTreeMap::new();
     for task in tasks.iter().filter(|task| task.desired < TaskState::Shutdown && !task.status.state.is_terminal()) {
-        let known = newest.entry(task.slot).or_insert(task);
-        if task.meta.created_at > known.meta.created_at {
+        let known = newest.entry((task.slot, if task.slot == 0 { task.node } else { None })).or_insert(task);
+        let surges = task.slot == 0 && task.desired == TaskState::Running && known.desired == TaskState::Running;
+        if (task.meta.created_at > known.meta.created_at) != surges {
             *known = task;
         }
     }
@@ -181,22 +186,22 @@ pub struct Run {
 /// `generation` is the one that the workload's service has. `revisions` are those of its oldest pod and of its template.
 pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revisions: [String; 2]) -> Status {
     let [current_revision, update_revision] = revisions;
-    let Counts { desired, live, updated, ready, .. } = counts;
+    let Counts { desired, live, updated, ready, available, .. } = counts;
     match kind {
         "Deployment" => Status::Deployment {
             observed_generation: generation,
             replicas: live,
             updated_replicas: updated,
             ready_replicas: ready,
-            available_replicas: ready,
-            unavailable_replicas: desired.saturating_sub(ready),
+            available_replicas: available,
+            unavailable_replicas: desired.max(live).saturating_sub(available),
             conditions: conditions(service, counts),
         },
         "StatefulSet" => Status::StatefulSet {
             observed_generation: generation,
             replicas: live,
             ready_replicas: ready,
-            available_replicas: ready,
+            available_replicas: available,
             current_replicas: if updated == live { live } else { live - updated },
             updated_replicas: updated,
             // While they differ, `kubectl rollout status` waits.
@@ -209,8 +214,8 @@ pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revisi
             current_number_scheduled: live,
             number_misscheduled: 0,
             number_ready: ready,
-            number_available: ready,
-            number_unavailable: desired.saturating_sub(ready),
+            number_available: available,
+            number_unavailable: desired.saturating_sub(available),
             updated_number_scheduled: updated,
         },
         "Job" => job(service, counts),
@@ -226,7 +231,7 @@ pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revisi
             replicas: live,
             fully_labeled_replicas: live,
             ready_replicas: ready,
-            available_replicas: ready,
+            available_replicas: available,
         },
     }
 }
@@ -257,9 +262,15 @@ fn condition(kind: &'static str, holds: bool, reason: &'static str, message: &st
 }
 
 fn conditions(service: &Service, counts: Counts) -> [Condition; 2] {
-    let Counts { desired, live, updated, ready, changed_at, .. } = counts;
-    // A quarter may be missing, as by the default strategy.
-    let is_available = ready >= desired - desired / 4;
+    let Counts { desired, live, updated, available, changed_at, .. } = counts;
+    let is_done = updated == desired && available == desired && live == desired;
+    let needed = match Pace::of(service) {
+        // `Recreate`.
+        Some(_) if service.spec.update.as_ref().is_some_and(|update| update.parallelism == 0) => desired,
+        Some(pace) => pace.min_available(desired),
+        None => desired - desired / 4,
+    };
+    let is_available = available >= needed;
     let (reason, message) = match is_available {
         true => ("MinimumReplicasAvailable", "Deployment has minimum availability."),
         false => ("MinimumReplicasUnavailable", "Deployment does not have minimum availability."),
@@ -270,7 +281,11 @@ fn conditions(service: &Service, counts: Counts) -> [Condition; 2] {
     let progressing = match paused {
         // `kubectl rollout status` ends at this reason.
         Some(update) => condition("Progressing", false, "ProgressDeadlineExceeded", &update.message, update.started_at),
-        None if updated == desired && ready == desired && live == desired => {
+        None if Order::of(&service.spec).partition == Some(PAUSED) => Condition {
+            status: "Unknown",
+            ..condition("Progressing", false, "DeploymentPaused", "Deployment is paused", changed_at)
+        },
+        None if is_done || (updated == live && update.is_some_and(|update| update.completed_at.is_some())) => {
             let text = "The new pods have replaced the old ones.";
             condition("Progressing", true, "NewReplicaSetAvailable", text, changed_at)
         }

@@ -160,7 +160,7 @@ impl World {
 
 fn count(kind: &str, service: &Service, tasks: &[Task]) -> Counts {
     match kind {
-        "StatefulSet" => Counts::of(service, &status::members(tasks), service.iteration()),
+        "StatefulSet" | "DaemonSet" => Counts::of(service, &status::members(tasks), service.iteration()),
         _ => Counts::of(service, tasks, service.iteration()),
     }
 }

@@ -205,7 +205,7 @@ fn data_bytes(kind: &Kind, object: &Value) -> usize {
 }
 
 /// Fields without an effect that defaulting or most charts set, so that a warning would say nothing. The manual lists
-/// them.
+/// them. The deadline has no effect only under `skep apply`.
 const USUAL: [&str; 12] = [
     "reclaimPolicy",
     "spec.successfulJobsHistoryLimit",

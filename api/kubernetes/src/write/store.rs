@@ -4,6 +4,7 @@
 //! run has no [`Sink`] to do so.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use serde_json::Value;
@@ -13,17 +14,21 @@ use skep_backend::control::{ControlError, ServiceUpdate};
 use skep_backend::stacks::Draft;
 use skep_operations::Backend;
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
+use tokio::time::{Instant, sleep};
 
 use crate::kinds;
 use crate::options::DryRun;
 use crate::planner::missing_revision;
 use crate::refusal::Refusal;
 use crate::request::Target;
+use crate::view::origin::Origin;
 use crate::view::{World, meta};
 use crate::watch::computed;
 
 /// Maximum attempts on conflict.
 const TRIES: usize = 20;
+/// After this time, the successor of a member is waiting for the members below it.
+const SUCCESSOR_WITHIN: Duration = Duration::from_secs(10);
 
 /// A change of the cluster, with the version that it was decided on.
 #[derive(Debug, Clone)]
@@ -160,9 +165,29 @@ impl Sink for Managers {
                 control.update_service(&id, update).await
             }
             Write::RemoveService(id) => control.remove_service(&id.to_string()).await,
-            Write::StopTask(id) => control.stop_task(id).await,
+            Write::StopTask(id) => {
+                control.stop_task(id).await?;
+                self.await_successor(id).await;
+                Ok(())
+            }
             Write::UpdateNode(id, at, spec) => control.update_node(id, at, spec).await,
             Write::RemoveNode(id) => control.remove_node(&id.to_string(), false).await,
+        }
+    }
+}
+
+impl Managers {
+    /// kubectl compares the uid of a deleted pod once, and then waits until its name is gone. So the name of a member
+    /// must not pass to its successor just after the answer.
+    async fn await_successor(&self, id: TaskId) {
+        let has_name = |world: World| {
+            let task = world.0.task(id)?;
+            let origin = Some(Origin::of_task(&task)).filter(|origin| origin.kind == "StatefulSet")?;
+            Some(world.pod_task(&origin.namespace, &origin.pod_name(&task))?.task.id == id)
+        };
+        let deadline = Instant::now() + SUCCESSOR_WITHIN;
+        while has_name(self.latest()) == Some(true) && Instant::now() < deadline {
+            sleep(Duration::from_millis(20)).await;
         }
     }
 }

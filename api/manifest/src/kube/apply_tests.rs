@@ -114,7 +114,7 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
         let applied = read(&files, &cluster, &[]);
         assert_eq!(applied.parts.services.len(), stored.parts.services.len());
         for (applied, stored) in applied.parts.services.iter().zip(&stored.parts.services) {
-            // They differ only in where the node finds the values of ConfigMaps and Secrets.
+            // They differ in where the node finds the values of ConfigMaps and Secrets.
             let mut spec = applied.whole_spec();
             for container in &mut spec.task.containers {
                 (container.secrets, container.configs) = Default::default();
@@ -123,7 +123,12 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
                 let all = pod.variables.iter_mut().map(|variable| &mut variable.from).chain(files);
                 all.flatten().for_each(|from| from.is_attached = false);
             }
-            assert_eq!(spec, stored.whole_spec());
+            // And in that a failure ends the rollout of an apply.
+            let mut stored = stored.whole_spec();
+            if let Some(pace) = stored.order.as_mut().and_then(|order| order.pace.as_mut()) {
+                (pace.deadline, pace.waits_out_failures) = (None, false);
+            }
+            assert_eq!(spec, stored);
         }
     }
 }

@@ -214,6 +214,17 @@ impl Build<'_> {
         // What earlier releases applied stays as it was.
         let has_order = known.is_current() && (known.is_api || context.has_details());
         spec.order = Some(Self::order(context, has_order, problems)).filter(|_| has_order);
+        if let Some(order) = &mut spec.order {
+            // An annotation has given it Docker's settings.
+            if spec.update != workload.update {
+                order.pace = None;
+            }
+            if let Some(pace) = &mut order.pace
+                && !known.is_api
+            {
+                (pace.deadline, pace.waits_out_failures) = (None, false);
+            }
+        }
         for autoscaler in self.objects.autoscalers.iter().filter(|one| one.is_for(workload)) {
             autoscaler.apply(spec, problems);
         }

@@ -18,17 +18,31 @@ pub struct Budget {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Amount {
     Pods(u64),
-    /// Of the expected pods, rounded up.
+    /// Of the expected pods.
     Percent(u8),
+}
+
+impl Amount {
+    pub fn rounded_up(self, expected: u64) -> u64 {
+        self.hundredths(expected).div_ceil(100)
+    }
+
+    pub fn rounded_down(self, expected: u64) -> u64 {
+        self.hundredths(expected) / 100
+    }
+
+    fn hundredths(self, expected: u64) -> u64 {
+        match self {
+            Self::Pods(count) => count.saturating_mul(100),
+            Self::Percent(share) => expected.saturating_mul(share.into()),
+        }
+    }
 }
 
 impl Budget {
     /// The number of healthy pods that must stay, if the workloads want `expected`.
     pub fn desired(&self, expected: u64) -> u64 {
-        let number = |amount| match amount {
-            Amount::Pods(count) => count,
-            Amount::Percent(share) => (expected * u64::from(share)).div_ceil(100),
-        };
+        let number = |amount: Amount| amount.rounded_up(expected);
         let by_missing = self.max_unavailable.map(|missing| expected.saturating_sub(number(missing)));
         self.min_available.map(number).or(by_missing).unwrap_or(0)
     }

@@ -1,11 +1,13 @@
 //! Services.
 
 use super::DecodeError;
-use super::field::{choice, message, record, required};
+use super::error::At;
+use super::field::{Field, choice, message, record, required};
 use crate::objects as wire;
 use crate::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
 use skep_proto::model::canary::Canary;
-use skep_proto::model::kube::order::{Members, Order};
+use skep_proto::model::kube::budget::Amount;
+use skep_proto::model::kube::order::{Members, Order, Pace};
 use skep_proto::model::release::{PreDeployRun, PreDeployStep, Release};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::{
@@ -38,7 +40,8 @@ record!(ScheduledRuns { decided_at, last_at, iteration });
 record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage });
 record!(ServiceStorage { volumes, anonymous, beside, nodes, home, relative });
 record!(RelativeMount { target, path, import });
-record!(Order { members, partition, deadline, failures });
+record!(Order { members, partition, deadline, failures, pace });
+record!(Pace { surge, unavailable, min_ready, deadline, waits_out_failures });
 choice!(Members { Ordered, Parallel });
 record!(PreviousSpec { spec, spec_version });
 record!(UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports });
@@ -82,3 +85,22 @@ impl TryFrom<wire::ServiceMode> for ServiceMode {
 }
 
 message!(ServiceMode);
+
+impl From<&Amount> for wire::Amount {
+    fn from(value: &Amount) -> Self {
+        match *value {
+            Amount::Pods(pods) => Self { pods, percent: None },
+            Amount::Percent(share) => Self { pods: 0, percent: Some(share.into()) },
+        }
+    }
+}
+
+impl TryFrom<wire::Amount> for Amount {
+    type Error = DecodeError;
+
+    fn try_from(message: wire::Amount) -> Result<Self, DecodeError> {
+        let share = message.percent.map(u8::from_wire).transpose().at("percent")?;
+        Ok(share.map_or(Self::Pods(message.pods), Self::Percent))
+    }
+}
+message!(Amount);

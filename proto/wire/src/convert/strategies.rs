@@ -16,10 +16,11 @@ use skep_proto::model::container::*;
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings};
 use skep_proto::model::host_options::HostOptions;
 use skep_proto::model::isolation::DeviceMapping;
+use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::details::{
     DataRef, Folder, PodDetails, PodField, Projection, ProjectionKind, TerminationMessage, Variable,
 };
-use skep_proto::model::kube::order::{Members, Order};
+use skep_proto::model::kube::order::{Members, Order, Pace};
 use skep_proto::model::kube::placement::{PodTerm, Toleration};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::listener::Listener;
@@ -64,6 +65,12 @@ macro_rules! from_proptest {
     )+};
 }
 from_proptest!(bool, u8, u16, u32, u64, i32, i64, u128, [u8; 16], [u8; 32], IpAddr);
+
+impl Arb for Amount {
+    fn arb() -> BoxedStrategy<Self> {
+        prop_oneof![any::<u64>().prop_map(Self::Pods), any::<u8>().prop_map(Self::Percent)].boxed()
+    }
+}
 
 impl Arb for f32 {
     fn arb() -> BoxedStrategy<Self> {
@@ -219,7 +226,8 @@ structs! {
     ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage }
     ServiceStorage { volumes, anonymous, beside, nodes, home, relative }
     RelativeMount { target, path, import }
-    Order { members, partition, deadline, failures }
+    Order { members, partition, deadline, failures, pace }
+    Pace { surge, unavailable, min_ready, deadline, waits_out_failures }
     PreviousSpec { spec, spec_version }
     UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports }
     UpdateStatus { state, started_at, completed_at, message }

@@ -1,24 +1,11 @@
 //! StatefulSets, Jobs, budgets, taints and PersistentVolumes.
 
-use anyhow::ensure;
 use serde_json::{Value, json};
-use skep_tests::{Lab, eventually};
+use skep_tests::Lab;
 
 use super::{Cluster, IDLE, object, pod, running, workload};
 
 const VERSIONS: &str = "get pods -l app=db -o jsonpath={.items[*].metadata.annotations.version}";
-
-/// Deletes a member, and waits for its successor. kubectl itself waits by name, and forever if it first sees the
-/// successor.
-fn replace(cluster: &Cluster<'_>, name: &str) {
-    let query = format!("get pod {name} -o jsonpath={{.metadata.uid}}");
-    let before = cluster.run(&query);
-    cluster.run(&format!("delete pod {name} --wait=false"));
-    eventually("the member is replaced", || {
-        ensure!(cluster.kubectl.run(&query)?.trim() != before);
-        Ok(())
-    });
-}
 
 #[test]
 #[ignore = "needs root"]
@@ -44,7 +31,7 @@ fn members_start_stop_and_change_in_their_order() {
     cluster.shows(VERSIONS, "1 1 2");
     cluster.apply("default", &[db("3", json!({"type": "OnDelete", "rollingUpdate": null}))]);
     cluster.shows("get statefulset db -o jsonpath={.status.observedGeneration}", "3");
-    replace(&cluster, "db-0");
+    cluster.run("delete pod db-0");
     cluster.shows(VERSIONS, "3 1 2");
 
     let budget = json!({"spec": {"minAvailable": 3, "selector": {"matchLabels": {"app": "db"}}}});
@@ -59,7 +46,7 @@ fn members_start_stop_and_change_in_their_order() {
     let slow = running("trap 'sleep 3; exit' TERM; sleep 600 & wait", json!({"terminationGracePeriodSeconds": 30}));
     cluster.apply("default", &[workload("StatefulSet", "slow", slow, json!({}))]);
     cluster.prints("slow-0", "true", "");
-    replace(&cluster, "slow-0");
+    cluster.run("delete pod slow-0");
     cluster.prints("slow-0", "true", "");
     let count = |node| lab.docker(node, "ps -q -f name=default_slow").expect("they are listed").lines().count();
     assert_eq!(count("m1") + count("w1"), 1, "a member never runs twice");

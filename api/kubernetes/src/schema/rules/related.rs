@@ -33,6 +33,16 @@ pub fn check(message: &str, object: &Value, path: &Path<'_>, causes: &mut Causes
         {
             causes.invalid(at("maxUnavailable"), &object["maxUnavailable"], "may not be 0 when `maxSurge` is 0");
         }
+        "apps/v1.DeploymentSpec"
+            if has("minReadySeconds")
+                && object["progressDeadlineSeconds"].as_i64() <= object["minReadySeconds"].as_i64() =>
+        {
+            causes.invalid(
+                at("progressDeadlineSeconds"),
+                &object["progressDeadlineSeconds"],
+                "must be greater than minReadySeconds",
+            );
+        }
         "policy/v1.PodDisruptionBudgetSpec" if has("minAvailable") && has("maxUnavailable") => {
             causes.invalid(path, object, "minAvailable and maxUnavailable cannot be both set");
         }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use skep_proto::model::ServiceMode;
+use skep_proto::model::kube::budget::Amount;
 
-use super::{Workload, check_selector, read_selector, rollout};
+use super::{Workload, amount, check_selector, pace, read_selector, rollout};
 use crate::decode::{entries, parsed, unknown_key};
 use crate::kube::pod::template;
 use crate::kube::unread_keys::UnreadKeys;
@@ -19,7 +20,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
 };
 
 pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Workload {
-    let (mut selector, mut missing, mut surge, mut ready) = (None, 1, 0, None);
+    let (mut selector, mut missing, mut surge, mut ready) = (None, Amount::Pods(1), Amount::Pods(0), None);
     for field in entries(spec, "a DaemonSet", problems) {
         let value = &field.value;
         match field.key.as_str() {
@@ -38,31 +39,22 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
         None => problems.add(spec.location, "a DaemonSet needs a selector"),
     }
     workload.mode = ServiceMode::Global;
-    workload.update = Some(rollout(surge, missing, ready));
+    let number = |amount| if let Amount::Pods(count) = amount { count } else { 1 };
+    workload.update = Some(rollout(number(surge), number(missing), ready));
+    workload.order.pace = Some(pace(surge, missing, ready));
     workload
 }
 
-fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> (u64, u64) {
-    let (mut missing, mut surge) = (1, 0);
+fn strategy(node: &Node, workload: &mut Workload, problems: &mut Problems) -> (Amount, Amount) {
+    let (mut missing, mut surge) = (Amount::Pods(1), Amount::Pods(0));
     for field in entries(node, "updateStrategy", problems) {
         match field.key.as_str() {
             "type" => workload.read_strategy_type(&field.value, problems),
             "rollingUpdate" => {
                 for part in entries(&field.value, "rollingUpdate", problems) {
-                    let number = |problems: &mut Problems| {
-                        let written = part.value.as_text().unwrap_or_default();
-                        if written.ends_with('%') {
-                            problems.warn(
-                                part.value.location,
-                                "the number of nodes is unknown here: one node at a time is updated",
-                            );
-                            return 1;
-                        }
-                        parsed(&part.value, &part.key, "a whole number", problems).unwrap_or(1)
-                    };
                     match part.key.as_str() {
-                        "maxUnavailable" => missing = number(problems),
-                        "maxSurge" => surge = number(problems),
+                        "maxUnavailable" => missing = amount(&part.value, problems),
+                        "maxSurge" => surge = amount(&part.value, problems),
                         _ => unknown_key(part, "rollingUpdate", &["maxUnavailable", "maxSurge"], problems),
                     }
                 }

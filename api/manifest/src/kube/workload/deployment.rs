@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use skep_proto::model::ServiceMode;
+use skep_proto::model::kube::budget::Amount;
+use skep_proto::model::kube::order::Pace;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 
-use super::{Workload, check_selector, read_selector, replicas, rollout, share};
+use super::{Workload, amount, check_selector, pace, read_selector, replicas, rollout};
 use crate::decode::{boolean, entries, parsed, text, unknown_key};
 use crate::kube::pod::template;
 use crate::kube::unread_keys::UnreadKeys;
@@ -18,7 +20,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     refused: &[],
     ignored: &[
         ("revisionHistoryLimit", "a stack keeps its revisions"),
-        ("progressDeadlineSeconds", "an update continues until its tasks are ready, or pauses when one fails"),
+        ("progressDeadlineSeconds", "the release has its own time limit"),
     ],
 };
 
@@ -50,13 +52,21 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
         None => problems.add(spec.location, "a Deployment needs a selector"),
     }
     workload.mode = ServiceMode::Replicated { replicas: count };
-    workload.update = Some(read_strategy(strategy.map(|node| &**node), count, ready, problems));
+    let (update, pace) = read_strategy(strategy.map(|node| &**node), count, ready, problems);
+    let seconds = spec.get("progressDeadlineSeconds").and_then(|node| node.as_text()?.parse::<u32>().ok());
+    let deadline = Some(Duration::from_secs(seconds.unwrap_or(600).into()));
+    (workload.update, workload.order.pace) = (Some(update), Some(Pace { deadline, ..pace }));
     workload
 }
 
-fn read_strategy(node: Option<&Node>, replicas: u64, ready: Option<Duration>, problems: &mut Problems) -> UpdateConfig {
+fn read_strategy(
+    node: Option<&Node>,
+    replicas: u64,
+    ready: Option<Duration>,
+    problems: &mut Problems,
+) -> (UpdateConfig, Pace) {
     // The defaults of Kubernetes.
-    let (mut surge, mut missing) = (replicas.saturating_mul(25).div_ceil(100), replicas.saturating_mul(25) / 100);
+    let (mut surge, mut missing) = (Amount::Percent(25), Amount::Percent(25));
     let mut recreates = false;
     for field in node.map(|node| entries(node, "strategy", problems)).unwrap_or_default() {
         match field.key.as_str() {
@@ -69,8 +79,8 @@ fn read_strategy(node: Option<&Node>, replicas: u64, ready: Option<Duration>, pr
             "rollingUpdate" => {
                 for part in entries(&field.value, "rollingUpdate", problems) {
                     match part.key.as_str() {
-                        "maxSurge" => surge = share(&part.value, replicas, true, problems),
-                        "maxUnavailable" => missing = share(&part.value, replicas, false, problems),
+                        "maxSurge" => surge = amount(&part.value, problems),
+                        "maxUnavailable" => missing = amount(&part.value, problems),
                         _ => unknown_key(part, "rollingUpdate", &["maxSurge", "maxUnavailable"], problems),
                     }
                 }
@@ -79,7 +89,8 @@ fn read_strategy(node: Option<&Node>, replicas: u64, ready: Option<Duration>, pr
         }
     }
     if recreates {
-        return UpdateConfig { parallelism: 0, order: UpdateOrder::StopFirst, ..rollout(0, 1, ready) };
+        let update = UpdateConfig { parallelism: 0, order: UpdateOrder::StopFirst, ..rollout(0, 1, ready) };
+        return (update, pace(Amount::Pods(0), Amount::Percent(100), ready));
     }
-    rollout(surge, missing, ready)
+    (rollout(surge.rounded_up(replicas), missing.rounded_down(replicas), ready), pace(surge, missing, ready))
 }

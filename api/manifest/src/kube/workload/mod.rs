@@ -12,7 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use skep_proto::model::ServiceMode;
-use skep_proto::model::kube::order::{ON_DELETE, Order};
+use skep_proto::model::kube::budget::Amount;
+use skep_proto::model::kube::order::{ON_DELETE, Order, Pace};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 
 use super::claim::Claim;
@@ -183,23 +184,25 @@ fn read_selector(field: &Entry, plain: bool, problems: &mut Problems) -> Selecto
     selector::read(&field.value, problems)
 }
 
-/// Reads a number, or a percentage of `of`, rounded up or down (apimachinery `intstr`).
-fn share(node: &Node, of: u64, up: bool, problems: &mut Problems) -> u64 {
+/// Reads a number or a percentage (apimachinery `intstr`).
+fn amount(node: &Node, problems: &mut Problems) -> Amount {
     let written = text(node, "a number or share", problems);
     let value = match written.strip_suffix('%') {
-        Some(percent) => percent.parse::<u64>().ok().filter(|p| *p <= 100).map(|p| {
-            let whole = of.saturating_mul(p);
-            if up { whole.div_ceil(100) } else { whole / 100 }
-        }),
-        None => written.parse().ok(),
+        Some(percent) => percent.parse().ok().filter(|share| *share <= 100).map(Amount::Percent),
+        None => written.parse().ok().map(Amount::Pods),
     };
     value.unwrap_or_else(|| {
         problems.add(node.location, format!("a number or a share like 25%, not {written:?}"));
-        1
+        Amount::Pods(1)
     })
 }
 
-/// Converts a rolling update. `surge` is the number of additional pods, `missing` that of unavailable ones.
+fn pace(surge: Amount, unavailable: Amount, min_ready: Option<Duration>) -> Pace {
+    Pace { surge, unavailable, min_ready: min_ready.unwrap_or_default(), deadline: None, waits_out_failures: true }
+}
+
+/// The nearest settings of Docker, for its clients and for managers of earlier releases. `surge` is the number of
+/// additional pods, `missing` that of unavailable ones.
 fn rollout(surge: u64, missing: u64, monitor: Option<Duration>) -> UpdateConfig {
     let order = if surge > 0 { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
     let default = UpdateConfig::default();

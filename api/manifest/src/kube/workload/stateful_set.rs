@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use skep_proto::model::ServiceMode;
+use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::order::Members;
 
-use super::{Workload, check_selector, read_selector, replicas, rollout};
+use super::{Workload, check_selector, pace, read_selector, replicas, rollout};
 use crate::decode::{entries, items, parsed, text, unknown_key};
 use crate::kube::pod::template;
 use crate::kube::unread_keys::UnreadKeys;
@@ -74,6 +75,7 @@ pub fn read(spec: &Node, mut workload: Workload, problems: &mut Problems) -> Wor
     workload.mode = ServiceMode::Replicated { replicas: count };
     // The new task needs the name and volume of the old one, which therefore stops first.
     workload.update = Some(rollout(0, 1, ready));
+    workload.order.pace = Some(pace(Amount::Pods(0), Amount::Pods(1), ready));
     workload
 }
 

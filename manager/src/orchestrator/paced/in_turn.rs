@@ -1,0 +1,124 @@
+//! Rollouts that move whole slots, as a Docker update does: those of StatefulSets and DaemonSets, and of Deployments
+//! without a surge or with a volume for one writer.
+
+use skep_proto::model::kube::order::{Order, Pace};
+use skep_proto::model::service::UpdateOrder;
+use skep_proto::model::{ServiceMode, TaskState};
+
+use super::is_available;
+use super::progress::{self, Stage};
+use crate::orchestrator::update::{self, OccupiedSlot};
+use crate::orchestrator::{Input, MustMove, desire, must_move};
+use crate::reconcile::{Env, Plan};
+use crate::store::Group;
+
+/// `replaced` further slots have no task that may stay.
+pub fn plan(
+    input: &Input<'_>,
+    pace: Pace,
+    slots: &[OccupiedSlot<'_>],
+    replaced: usize,
+    env: &mut Env<'_>,
+    plan: &mut Plan,
+) {
+    let (service, order) = (input.service, Order::of(&input.service.spec));
+    let is_global = service.spec.mode == ServiceMode::Global;
+    let (wanted, unavailable) = match service.spec.mode {
+        ServiceMode::Replicated { replicas } => (replicas as usize, pace.unavailable.rounded_down(replicas)),
+        ServiceMode::Global | ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => {
+            (slots.len() + replaced, pace.unavailable.rounded_up((slots.len() + replaced) as u64))
+        }
+    };
+    let surge = pace.surge.rounded_up(wanted as u64);
+    let width = unavailable.max(surge).max(1) as usize;
+    let (is_up, serves) = (|slot: &OccupiedSlot<'_>| is_up(input, slot), |slot: &OccupiedSlot<'_>| serves(input, slot));
+    let spare = width.saturating_sub(wanted.saturating_sub(slots.iter().filter(|slot| serves(slot)).count()));
+    if !hand_over(input, slots, spare, plan) {
+        return;
+    }
+
+    let (mut outdated, others): (Vec<_>, Vec<_>) =
+        slots.iter().partition(|slot| slot.is_outdated(service) && order.updates(slot.number));
+    let is_behind = |slot: &OccupiedSlot<'_>| !is_up(slot) || !slot.occupant.older.is_empty();
+    let pending = wanted.saturating_sub(slots.len()) + others.iter().filter(|slot| is_behind(slot)).count();
+    let stage = match (outdated.len(), pending) {
+        (0, 0) => Stage::Done,
+        (0, _) => Stage::Waiting,
+        _ => Stage::Replacing,
+    };
+    if !progress::record(input, pace, stage, wanted, env.now, plan) {
+        return;
+    }
+    let (down, mut count) = (outdated.iter().filter(|slot| !is_up(slot)).count(), width.saturating_sub(pending));
+    if order.members.is_some() {
+        outdated.reverse();
+    }
+    if order.members.is_some() && pace.waits_out_failures {
+        count = match outdated.first() {
+            Some(next) if !is_up(next) => {
+                usize::from(!others.iter().any(|slot| slot.number > next.number && is_behind(slot)))
+            }
+            Some(_) | None => count.saturating_sub(down),
+        };
+    } else if is_global && surge > 0 {
+        // The limit is on the nodes with two pods.
+        outdated.sort_by_cached_key(|slot| (serves(slot), is_up(slot)));
+        let doubled = others.iter().filter(|slot| !slot.occupant.older.is_empty()).count();
+        count = outdated.iter().filter(|slot| !serves(slot)).count() + width.saturating_sub(doubled);
+    } else {
+        let age =
+            |slot: &OccupiedSlot<'_>| slot.newest().filter(|_| order.members.is_none()).map(|row| row.spec_version);
+        outdated.sort_by_cached_key(|slot| (is_up(slot), age(slot)));
+        // The members above an unready one are missing because of it, and Kubernetes replaces all unready daemons.
+        if is_global || (order.members.is_some() && !others.iter().any(|slot| is_behind(slot))) {
+            count = count.max(if is_global { down } else { down.min(1) });
+        }
+    }
+    for slot in outdated.into_iter().take(count) {
+        let wanted = if surge > 0 && serves(slot) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
+        // The broken pod of an earlier release makes room for this one.
+        let broken = slot.newest().filter(|_| is_global && wanted == UpdateOrder::StartFirst && !is_up(slot));
+        match broken.and_then(|row| desire(slot.occupant.newest, row, TaskState::Shutdown)) {
+            Some(stop) => plan.groups.push(Group::of(stop)),
+            None => update::replace(input, slot, input.order(&slot.slot, wanted), env, plan),
+        }
+    }
+}
+
+/// Stops the tasks whose successors may take over, but at most `spare` that would be missed: another pod may have failed
+/// while a successor pulled its image. Returns false if it gives a successor up instead.
+fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, plan: &mut Plan) -> bool {
+    let stop = |(handle, row)| desire(handle, row, TaskState::Shutdown).map(Group::of);
+    for slot in slots.iter().filter(|slot| !slot.occupant.older.is_empty()) {
+        let Some(next) = slot.newest() else { continue };
+        let earlier = || slot.slot.tasks().filter(|(_, row)| row.is_running() && row.spec_version != next.spec_version);
+        let (stops, is_outdated) = (update::handover(input, slot), slot.is_outdated(input.service));
+        let cost = usize::from(!stops.is_empty() && serves(input, slot) && !is_up(input, slot));
+        // The API shows a member's successor in its place, so that must not wait.
+        if Order::of(&input.service.spec).members.is_some()
+            && next.desired == TaskState::Ready
+            && (cost > spare || is_outdated)
+            && earlier().any(|(_, row)| must_move(input.state, row).is_none())
+        {
+            plan.groups.extend(stop((slot.occupant.newest, next)));
+            return false;
+        }
+        if slot.number == 0 && stops.is_empty() && next.is_running() && !is_outdated && !serves(input, slot) {
+            plan.groups.extend(earlier().filter_map(stop));
+        } else if cost <= spare {
+            spare -= cost;
+            plan.groups.extend(stops);
+        }
+    }
+    true
+}
+
+/// Whether the slot's newest task is available. A daemon on a lost node is not waited for.
+fn is_up(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> bool {
+    let is_lost = |row| must_move(input.state, row) == Some(MustMove::Lost);
+    is_available(input, slot.occupant.newest) || (slot.number == 0 && slot.newest().is_some_and(is_lost))
+}
+
+fn serves(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> bool {
+    is_up(input, slot) || slot.slot.tasks().any(|(handle, _)| is_available(input, handle))
+}
