@@ -83,7 +83,8 @@ impl Keeper {
 
     /// Returns when to try again.
     async fn apply(&mut self, orders: &GatewayOrders) -> Option<Instant> {
-        let error = self.gateway.apply(orders, &self.desired.view()).await.err();
+        let view = self.desired.view();
+        let error = self.gateway.apply(&orders.with_backends(&view), &view).await.err();
         let text = error.as_deref().unwrap_or_default();
         let is_new = self
             .describe

@@ -99,6 +99,7 @@ async fn cluster(w: &mut World, services: u32) -> Sandbox {
                 serving: true,
                 is_canary: false,
                 is_starting: false,
+                spec_version: 0,
             };
             w.view.endpoints.insert(endpoint.task, endpoint);
         }

@@ -82,6 +82,7 @@ fn endpoint(w: &mut World, number: u32, service: ServiceId, network: NetworkId, 
         serving: true,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     };
     w.view.endpoints.insert(endpoint.task, endpoint);
 }

@@ -8,6 +8,7 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 use skep_proto::model::NodeId;
 pub use skep_proto::model::node::{ENCRYPTED_PORT, PEERS_PORT};
+pub use skep_proto::model::view::INFRA;
 
 use crate::error::NetworkError;
 use crate::spec::{Addressing, BridgeOptions, BridgeSpec6};
@@ -96,11 +97,6 @@ impl NodeIdentity {
     }
 }
 
-/// Default infrastructure range: shared address space (RFC 6598), which is not routed on the internet.
-pub const INFRA: Ipv4Net = match Ipv4Net::new(Ipv4Addr::new(100, 64, 0, 0), 10) {
-    Ok(range) => range,
-    Err(_) => panic!("10 is a prefix length"),
-};
 /// Link group of the node's ends of task links.
 pub const TASK_GROUP: u32 = 0x534b_0001;
 /// Link group of local bridges.

@@ -58,6 +58,7 @@ fn endpoint(serving: bool) -> AssignmentChange {
         serving,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     })
 }
 

@@ -122,6 +122,7 @@ mod tests {
             serving: true,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         };
         let endpoints = (1..=3).map(|id| (TaskId(id), endpoint(id))).collect();
         let view = withdrawals.apply_to(&Arc::new(NetworkView { endpoints, ..NetworkView::default() }));

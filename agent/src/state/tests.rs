@@ -78,6 +78,7 @@ async fn a_complete_set_keeps_the_endpoints_at_current_positions_and_their_nodes
             serving: true,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         })
     };
     let at = |id, digest| Position { service: ServiceId(id), digest };

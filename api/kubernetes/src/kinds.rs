@@ -116,7 +116,10 @@ impl Kind {
     pub fn shows_generation(&self) -> bool {
         matches!(self.class, Class::Workload | Class::Custom)
             || self.group == "networking.k8s.io"
-            || matches!(self.kind, "PodDisruptionBudget" | "PodTemplate" | "PriorityClass" | DEFINITION)
+            || matches!(
+                self.kind,
+                "PodDisruptionBudget" | "PodTemplate" | "EndpointSlice" | "PriorityClass" | DEFINITION
+            )
     }
 
     /// Whether the plan of a namespace depends on its objects.
@@ -245,7 +248,7 @@ pub static KINDS: &[Kind] = &[
     row("batch", "v1", "jobs", "Job", NAMESPACED, Class::Workload, &[], &["status"]),
     row("batch", "v1", "cronjobs", "CronJob", NAMESPACED, Class::Workload, &["cj"], &["status"]),
     row("coordination.k8s.io", "v1", "leases", "Lease", NAMESPACED, Class::Stored, &[], &[]),
-    row("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", NAMESPACED, Class::Computed, &[], &[]),
+    row("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", NAMESPACED, Class::Stored, &[], &[]),
     row("events.k8s.io", "v1", "events", "Event", NAMESPACED, Class::Stored, &["ev"], &[]),
     row("networking.k8s.io", "v1", "ingresses", "Ingress", NAMESPACED, Class::Stored, &["ing"], &["status"]),
     row(

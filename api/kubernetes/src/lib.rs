@@ -36,6 +36,7 @@ mod serve;
 mod stream;
 mod table;
 mod token;
+mod types;
 mod view;
 mod watch;
 mod write;

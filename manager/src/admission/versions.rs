@@ -16,7 +16,7 @@ pub fn store_order_for_all(spec: &mut ServiceSpec, state: &State) {
     if let Some(order) = &mut spec.order
         && !state.supports(Feature::Rollouts)
     {
-        order.pace = None;
+        (order.pace, order.is_in_mesh) = (None, false);
     }
     if !state.supports(Feature::TaskOrder) {
         order::move_to_labels(spec);

@@ -64,6 +64,7 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
         earlier_ports: earlier_ports(service),
         reserved: state.service_routes(service.id).closed.clone(),
+        backends: Vec::new(),
     })
 }
 

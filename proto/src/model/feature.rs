@@ -69,6 +69,8 @@ pub enum Feature {
     StackProtection,
     /// Rollouts have a [pace](super::kube::order::Pace), and a slot keeps its spec until its update moves it.
     Rollouts,
+    /// Published ports and routes lead to the [backends](super::kube::backends) of Services.
+    Backends,
 }
 
 impl Feature {
@@ -96,6 +98,7 @@ impl Feature {
             | Self::StackProtection
             | Self::WayIn
             | Self::Rollouts
+            | Self::Backends
             | Self::PathProbes => 16,
         }
     }

@@ -1,16 +1,18 @@
 //! The gateway: its settings, what nodes are sent for it, and what clients see of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::kube::backends::{Listener, Resolved};
 use super::repository::Confidential;
 use super::route::RouteAddress;
 use super::traffic::{RouteTraffic, RouteUsage};
-use super::view::EndpointView;
+use super::view::{EndpointView, NetworkView};
 use super::way_in::{FloatingAddress, RecordSettings};
 use super::{Labels, ServiceId, TaskId, Timestamp};
 
@@ -90,6 +92,23 @@ pub struct RoutedService {
     pub earlier_ports: BTreeMap<String, u16>,
     /// Requests for these get 503 unless a service has the same route.
     pub reserved: Vec<RouteAddress>,
+    /// The routes that do not lead to the service's own tasks. The node [adds them](GatewayOrders::with_backends).
+    pub backends: Vec<RouteBackends>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RouteBackends {
+    /// Its address.
+    pub route: String,
+    pub port: u16,
+    pub members: Vec<RouteBackend>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RouteBackend {
+    /// Derived from the address for a server outside the cluster.
+    pub task: TaskId,
+    pub address: IpAddr,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -261,11 +280,43 @@ impl RoutedService {
     /// Without routes.
     pub fn new(id: ServiceId, name: String) -> Self {
         let (labels, secrets, earlier_ports, reserved) = Default::default();
-        Self { id, name, labels, secrets, canary: None, concurrency: 0, earlier_ports, reserved }
+        Self { id, name, labels, secrets, canary: None, concurrency: 0, earlier_ports, reserved, backends: Vec::new() }
     }
 }
 
 impl GatewayOrders {
+    /// Adds the backends of the Services behind Ingresses.
+    #[must_use]
+    pub fn with_backends(&self, view: &NetworkView) -> Self {
+        let mut by_service = BTreeMap::<&str, Vec<RouteBackends>>::new();
+        for namespace in view.namespaces.values().filter(|namespace| namespace.has_frontends()) {
+            let resolved = Resolved::of(namespace, view);
+            for (service, frontend) in namespace.frontends() {
+                let Listener::Route(route) = &frontend.listener else { continue };
+                let (port, servers) = resolved.behind(service, frontend);
+                let member = |(task, address): (Option<TaskId>, Ipv4Addr)| RouteBackend {
+                    task: task.unwrap_or(TaskId(address.to_bits().into())),
+                    address: address.into(),
+                };
+                // The gateway withdraws a pod that is not ready, whatever its Service publishes.
+                let serves = |id| view.endpoints.get(&id).is_some_and(|task| task.serving);
+                let members = servers.into_iter().filter(|(task, _)| task.is_none_or(serves)).map(member).collect();
+                by_service.entry(&frontend.owner).or_default().push(RouteBackends {
+                    route: route.clone(),
+                    port,
+                    members,
+                });
+            }
+        }
+        let mut orders = self.clone();
+        for service in self.services.values().take(if by_service.is_empty() { 0 } else { usize::MAX }) {
+            if let Some(backends) = by_service.remove(&*service.name) {
+                orders.services.insert(service.id, Arc::new(RoutedService { backends, ..(**service).clone() }));
+            }
+        }
+        orders
+    }
+
     pub fn apply(&mut self, change: GatewayChange) {
         match change {
             GatewayChange::Set(settings) => self.settings = Some(settings),

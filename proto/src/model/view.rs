@@ -6,11 +6,11 @@
 //! ones.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
 
 use super::kube::namespace::Namespace;
 use super::network::{INGRESS_VNI, Subnet};
@@ -19,6 +19,8 @@ use super::pod::PortRedirect;
 use super::service::{EndpointMode, PortConfig, VirtualIp};
 use super::{NetworkId, NodeId, ServiceId, TaskId};
 
+/// Default infrastructure range: shared address space (RFC 6598), which is not routed on the internet.
+pub const INFRA: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
 /// Up to this number of nodes, each is a peer of every other. In a larger cluster a node has only the peers that it needs.
 pub const FULL_MESH: usize = 128;
 
@@ -36,7 +38,7 @@ pub struct NetworkView {
     pub services: OrdMap<ServiceId, ServiceView>,
     /// Tasks with an address on those networks, and tasks of services with ingress ports.
     pub endpoints: OrdMap<TaskId, EndpointView>,
-    /// The namespaces of Kubernetes by name, if this node has pods.
+    /// The namespaces of Kubernetes by name: all if this node has pods, and otherwise those with frontends.
     pub namespaces: OrdMap<String, Arc<Namespace>>,
 }
 
@@ -116,6 +118,8 @@ pub struct EndpointView {
     pub is_canary: bool,
     /// It is not ready, but gets the connections to its virtual address and published ports while no task is serving.
     pub is_starting: bool,
+    /// That of its task; 0 from a manager before cluster version 16.
+    pub spec_version: u64,
 }
 
 impl EndpointView {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::sign::CertifiedKey;
-use skep_proto::model::gateway::{GatewayChange, GatewayRequest, HostCertificate, RoutedService};
+use skep_proto::model::gateway::{
+    GatewayChange, GatewayRequest, HostCertificate, RouteBackend, RouteBackends, RoutedService,
+};
 use skep_proto::model::route::{Route, ServiceRoutes, Tls};
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::EndpointView;
@@ -40,6 +42,8 @@ struct Service {
     orders: Option<Arc<RoutedService>>,
     /// By address.
     targets: BTreeMap<String, Arc<Target>>,
+    /// Those of the routes that do not lead to its own tasks, by address.
+    listed: BTreeMap<String, Arc<Backend>>,
     /// With whether each is a canary.
     tasks: BTreeMap<TaskId, (Arc<Task>, bool)>,
 }
@@ -124,6 +128,9 @@ impl Builder {
 
     pub fn close_idle(&self) {
         self.services.values().flat_map(|service| service.tasks.values()).for_each(|(task, _)| task.close_idle());
+        for backend in self.services.values().flat_map(|service| service.listed.values()) {
+            backend.members.load().stable.iter().for_each(|task| task.close_idle());
+        }
     }
 
     /// Makes a complete request remove what it does not name.
@@ -166,7 +173,14 @@ impl Builder {
             .map(|address| (Route::new(address.clone()), true));
         // A thousand routes may use one secret.
         let (mut passwords, mut certificates) = (BTreeMap::new(), BTreeMap::new());
-        for (route, is_reserved) in routes.chain(reserved) {
+        let ports =
+            BTreeMap::from_iter(orders.iter().flat_map(|orders| &orders.backends).map(|list| (&list.route, list.port)));
+        service.listed.retain(|address, _| ports.contains_key(address));
+        for (mut route, is_reserved) in routes.chain(reserved) {
+            let mut backend = &service.backend;
+            if let Some(port) = ports.get(&route.address()) {
+                (route.port, backend) = (*port, &*service.listed.entry(route.address()).or_default());
+            }
             let (address, host, users) = (route.address(), route.host.clone(), &route.basic_auth);
             let read_users = || (!users.is_empty()).then(|| Arc::new(Passwords::new(secret(users))));
             let load = || match &route.tls {
@@ -177,7 +191,7 @@ impl Builder {
             };
             let target = Arc::new(Target {
                 earlier_port: orders.as_ref().and_then(|orders| orders.earlier_ports.get(&address).copied()),
-                backend: Arc::clone(&service.backend),
+                backend: Arc::clone(backend),
                 counters: before.get(&address).map(|known| Arc::clone(&known.counters)).unwrap_or_default(),
                 passwords: passwords.entry(users.clone()).or_insert_with(read_users).clone(),
                 certificate: certificates.entry(route.tls.clone()).or_insert_with(load).clone(),
@@ -222,7 +236,10 @@ impl Builder {
     }
 
     fn publish(&mut self, id: ServiceId) {
-        let Some(Service { backend, orders, tasks, .. }) = self.services.get(&id) else { return };
+        let Some(Service { backend, orders, tasks, listed, .. }) = self.services.get(&id) else { return };
+        for (name, list) in orders.iter().flat_map(|orders| orders.backends.iter().map(|list| (&orders.name, list))) {
+            listed.get(&list.route).inspect(|backend| self.publish_list(backend, name, list));
+        }
         let of = |wanted| {
             tasks.values().filter(|(_, is_canary)| *is_canary == wanted).map(|(task, _)| Arc::clone(task)).collect()
         };
@@ -233,6 +250,21 @@ impl Builder {
         if orders.is_none() && tasks.is_empty() {
             self.services.remove(&id);
         }
+    }
+
+    /// A pod is the same task as for its own service, so that its stop waits for these requests too.
+    fn publish_list(&self, backend: &Backend, name: &str, list: &RouteBackends) {
+        let before = backend.members.load_full();
+        let before =
+            BTreeMap::from_iter(before.stable.iter().filter(|task| !task.is_withdrawn()).map(|task| (task.id, task)));
+        let task = |&RouteBackend { task: id, address }: &RouteBackend| {
+            let offered = self.owners.get(&id).and_then(|owner| Some(&self.services.get(owner)?.tasks.get(&id)?.0));
+            let known = offered.or(before.get(&id).copied()).filter(|task| task.address == address);
+            known.cloned().unwrap_or_else(|| Task::new(id, address, Arc::clone(&self.urgent)))
+        };
+        let stable = list.members.iter().map(task).collect();
+        backend.members.store(Arc::new(Members { name: name.to_owned(), stable, ..Members::default() }));
+        backend.changed.notify_waiters();
     }
 
     /// `None` without a route: the certificate of a host that is gone is not served.

@@ -97,6 +97,7 @@ impl Node {
             serving: true,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         };
         self.view.endpoints.insert(endpoint.task, endpoint);
         &mut self.view.endpoints[&TaskId(task.into())]

@@ -7,6 +7,8 @@ use imbl::{OrdMap, OrdSet};
 use skep_proto::model::view::{EndpointView, NetworkView, Peer};
 use skep_proto::model::{NetworkId, ServiceId, TaskId};
 
+use super::pods::namespace_of;
+
 #[derive(Debug, Clone, Default)]
 pub struct Change<'a> {
     /// Whether networks differ, on which everything else depends.
@@ -40,7 +42,22 @@ impl<'a> Change<'a> {
         }
         let tasks = change.endpoints.iter().flat_map(|(old, new)| old.iter().chain(new));
         change.services.extend(tasks.filter_map(|task| task.service));
+        change.add_owners([before, after]);
         change
+    }
+
+    /// The frontends of a namespace may lead to any of its pods.
+    fn add_owners(&mut self, views: [&NetworkView; 2]) {
+        for view in views.into_iter().filter(|view| !view.namespaces.is_empty()) {
+            let of_services = self.services.iter().filter_map(|id| Some(namespace_of(&view.services.get(id)?.name)));
+            let names = BTreeSet::from_iter(of_services.chain(self.namespaces.iter().map(String::as_str)));
+            let frontends =
+                names.into_iter().filter_map(|name| view.namespaces.get(name)).flat_map(|one| one.frontends());
+            let owners = BTreeSet::from_iter(frontends.map(|(_, frontend)| &frontend.owner));
+            if !owners.is_empty() {
+                self.services.extend(view.services.values().filter(|one| owners.contains(&one.name)).map(|one| one.id));
+            }
+        }
     }
 
     /// The same, with the unchanged tasks of changed nodes among the changed tasks: the way to them may be another one.
@@ -56,6 +73,7 @@ impl<'a> Change<'a> {
                 change.services.extend(task.service);
             }
         }
+        change.add_owners([before, after]);
         change
     }
 
@@ -167,6 +185,7 @@ mod tests {
             serving,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         }
     }
 

@@ -83,6 +83,7 @@ fn endpoint(step: &Step, number: u8) -> EndpointView {
         serving: step.what != 0,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     }
 }
 

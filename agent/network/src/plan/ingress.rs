@@ -6,12 +6,14 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use skep_proto::model::ServiceId;
+use skep_proto::model::kube::backends::{Frontend, Listener, Resolved};
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::view::{EndpointView, NetworkView};
 
 use super::balance;
 use super::change::{Backends, Change};
 use super::node::{in_ip, protocol_number};
+use super::pods::namespace_of;
 use crate::config::PUBLISHED_MARK;
 use crate::nft::expr::Verdict;
 use crate::nft::patch::TablePatch;
@@ -75,19 +77,31 @@ fn published(
     let has_ipv6 = |task: &EndpointView| view.peers.get(&task.node).is_none_or(|peer| !peer.ipv4_only);
     let reachable = backends.reachable(view, service);
     let serving = || reachable.iter().copied();
-    let tasks: BTreeSet<Ipv4Addr> = serving().filter_map(|task| address(task.mesh)).collect();
-    if tasks.is_empty() {
-        return Vec::new();
-    }
-    let twins: BTreeSet<Ipv4Addr> =
-        serving().filter(|task| has_ipv6(task)).filter_map(|task| address(task.mesh)).collect();
+    let own = Vec::from_iter(serving().filter_map(|task| Some((address(task.mesh)?, has_ipv6(task)))));
+    let name = &view.services[&service].name;
+    let namespace = view.namespaces.get(namespace_of(name));
+    let of_frontend = |(protocol, number, _): Port| {
+        let is_it = |frontend: &Frontend| {
+            (&frontend.owner, frontend.protocol, &frontend.listener) == (name, protocol, &Listener::Port(number))
+        };
+        let (service, frontend) = namespace?.frontends().find(|(_, frontend)| is_it(frontend))?;
+        let (target, servers) = Resolved::of(namespace?, view).behind(service, frontend);
+        let servers = servers
+            .into_iter()
+            .map(|(task, address)| (address, task.and_then(|id| view.endpoints.get(&id)).is_some_and(has_ipv6)));
+        Some((target, Vec::from_iter(servers)))
+    };
     let rules = |(port, target)| {
+        let (target, servers) = of_frontend(port).unwrap_or_else(|| (target, own.clone()));
         let known = before.get(&port);
-        let arrange = |ip, wanted| balance::arrange(known.map_or(&[], |known| known.tasks_of(ip)), wanted);
-        let published = Published { target, tasks: arrange(Ip::V4, &tasks), twins: arrange(Ip::V6, &twins) };
+        let arrange = |ip| {
+            let wanted = servers.iter().filter(|(_, has_ipv6)| ip == Ip::V4 || *has_ipv6).map(|(address, _)| *address);
+            balance::arrange(known.map_or(&[], |known| known.tasks_of(ip)), &BTreeSet::from_iter(wanted))
+        };
+        let published = Published { target, tasks: arrange(Ip::V4), twins: arrange(Ip::V6) };
         (port, known.filter(|known| ***known == published).cloned().unwrap_or_else(|| Arc::new(published)))
     };
-    ports.map(rules).collect()
+    ports.map(rules).filter(|(_, published)| !published.tasks.is_empty()).collect()
 }
 
 /// Changed published ports, before and after.

@@ -347,6 +347,13 @@ fn source_rules(ip: Ip, facts: &NodeFacts, mesh: &str, loopback: IpNet) -> Vec<R
         // Addresses on bridges are not routable from other nodes.
         Rule::of(ip).oif(mesh).iif_group(BRIDGE_GROUP).masquerade(),
         Rule::of(ip).iif_group(TASK_GROUP).oif_not(mesh).oif_group_not(TASK_GROUP).masquerade(),
+        // A backend outside the cluster would answer the client directly.
+        Rule::of(ip)
+            .was_dnat()
+            .ct_mark(PUBLISHED_MARK, PUBLISHED_MARK)
+            .oif_not(mesh)
+            .oif_group_not(TASK_GROUP)
+            .masquerade(),
     ]);
     for bridge in &facts.bridges {
         // A connection through a published port back to the same bridge: the reply would be switched directly and not

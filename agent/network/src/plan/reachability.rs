@@ -233,6 +233,7 @@ mod tests {
             serving: true,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         }
     }
 

@@ -60,6 +60,7 @@ fn endpoint(task: u128, node: NodeId, address: &str) -> EndpointView {
         serving: true,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     }
 }
 

@@ -127,17 +127,20 @@ pub fn sandbox_tables(vips: &Vips, networks: &BTreeSet<NetworkId>, dns: DnsPorts
 }
 
 /// Adds what a pod needs to the tables of its sandbox. `nodes` are the addresses from which nodes connect to it, and
-/// `api` those of the Kubernetes API, if it is on the shared network.
+/// `shared` is the subnet of the shared network, if it is on that.
 pub fn add_for_pod(
     tables: &mut Vec<Table>,
     isolation: &Isolation,
-    (nodes, api): (&[IpNet], Option<IpNet>),
+    (nodes, shared): (&[IpNet], Option<IpNet>),
     ipv6: bool,
 ) {
-    if let Some(api) = api {
-        // The source was chosen for the virtual address, on another link.
-        let rule = Rule::new().was_dnat().destination(api).masquerade();
-        tables[0].base("api", Kind::Nat, Hook::Postrouting, SRCNAT, vec![rule]);
+    if let Some(shared) = shared {
+        // For the API and other backends beyond that network. The source was chosen for the virtual address.
+        let rules = vec![
+            Rule::new().destination(shared).accept(),
+            Rule::new().was_dnat().source(shared).oif_not("lo").masquerade(),
+        ];
+        tables[0].base("api", Kind::Nat, Hook::Postrouting, SRCNAT, rules);
     }
     if ipv6 && !isolation.is_open() && tables.len() == 1 {
         tables.push(sandbox_table(Ip::V6, std::iter::empty(), None));

@@ -58,6 +58,7 @@ fn put_behind(w: &mut World, service: ServiceId, network: NetworkId, numbers: st
             serving: true,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         };
         w.view.endpoints.insert(endpoint.task, endpoint);
     }

@@ -121,6 +121,7 @@ fn elsewhere(number: u8, service: ServiceId, network: NetworkId) -> EndpointView
         serving: true,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     }
 }
 

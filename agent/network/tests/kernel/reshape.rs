@@ -100,6 +100,7 @@ async fn a_container_joins_and_leaves_networks_without_losing_connections() {
         serving: true,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     };
     w.view.endpoints.insert(endpoint.task, endpoint);
     w.apply().await;

@@ -310,6 +310,7 @@ impl World {
             serving: true,
             is_canary: false,
             is_starting: false,
+            spec_version: 0,
         };
         self.view.endpoints.insert(id, endpoint);
         sandbox

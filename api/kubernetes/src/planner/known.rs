@@ -42,6 +42,7 @@ impl Inputs<'_> {
             lacks_filters: has_ingress && lacks_filters(self.world),
             names: names.collect(),
             uids: uids.collect(),
+            holders: self.holders(),
             ..ClusterContext::default()
         }
     }

@@ -6,6 +6,7 @@
 //! from those last applied ([`Applied`]).
 
 mod applied;
+mod backends;
 mod claims;
 mod expiry;
 mod files;
@@ -83,7 +84,7 @@ impl StackPlanner for Manifests {
         // After these, a concurrent write has won, and the next plan covers the remainder.
         let lasts = |f: &&Failure| !matches!(f.error, ControlError::NotFound { .. } | ControlError::NameConflict(_));
         let (world, mut actions) = (World(Arc::clone(state)), Vec::new());
-        for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload()) {
+        for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload() || kind.kind == "Service") {
             for document in world.documents(kind, Some(namespace)) {
                 let Some(failure) = failures.iter().filter(lasts).find(|f| f.concerns(document.id)) else { continue };
                 actions
@@ -134,6 +135,11 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
             if has_status { digest_without_status(&document) } else { document.meta.version.0 },
         );
         planned.insert(document.namespace().to_owned());
+    }
+    for document in
+        ["Endpoints", "EndpointSlice"].into_iter().flat_map(|kind| world.documents(crate::kinds::known(kind), None))
+    {
+        add(document.namespace(), document.id.0, backends::fingerprint(&document));
     }
     for record in world.documents(crate::kinds::known("Namespace"), None) {
         add(record.name(), record.id.0, record.meta.version.0);

@@ -72,6 +72,7 @@ impl Plan {
             self.steps.extend(stored.map(|stored| Step::RemoveDocument(stored.id, stored.meta.version)));
             return true;
         }
+        inputs.add_backends(&mut namespace);
         let budgets = inputs.world.documents(known("PodDisruptionBudget"), Some(inputs.namespace));
         namespace.budgets =
             budgets.iter().filter_map(|one| budget::read(one.name(), &meta::content(one)["spec"])).collect();

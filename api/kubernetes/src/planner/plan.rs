@@ -84,8 +84,10 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
             plan.steps.push(Step::CreateNetwork(network));
         }
     }
+    let in_mesh = inputs.behind_frontends();
     for (document, manifest, mut spec) in sound {
         join_host(&mut spec, manifest);
+        join_mesh(&mut spec, inputs.world, &in_mesh);
         let has_networks = spec.task.networks.iter().all(|used| is_local(&used.target) || exists(&used.target));
         let networks = spec.task.networks.iter().map(|used| used.target.as_str());
         let needs: Vec<String> = file_names(&spec).chain(networks).map(str::to_owned).collect();
@@ -96,6 +98,10 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
             plan.problem(inputs, document, manifest, None);
         }
     }
+    let holders =
+        inputs.manifests.iter().enumerate().filter(|(at, (_, one))| one.is("Service") && !read.origins.contains(at));
+    let unused = holders.filter_map(|(_, (document, _))| inputs.world.holder_of(document));
+    plan.steps.extend(unused.map(|holder| Step::RemoveService(holder.id)));
     plan.removals(inputs);
     plan
 }
@@ -117,6 +123,17 @@ fn join_host(spec: &mut ServiceSpec, manifest: &Manifest) {
     spec.annotations.labels.insert(GUEST_LABEL.to_owned(), guest.to_string());
     spec.task.networks = vec![NetworkAttachmentSpec { target: "none".into(), ..NetworkAttachmentSpec::default() }];
     spec.task.containers.iter_mut().for_each(|container| host.clone_into(&mut container.hostname));
+}
+
+/// A service stays in the mesh, so that no failover waits for its update. A job would run again.
+fn join_mesh(spec: &mut ServiceSpec, world: &World, wanted: &BTreeSet<String>) {
+    let name = &spec.annotations.name;
+    if let Some(order) = &mut spec.order
+        && !spec.mode.is_job()
+    {
+        order.is_in_mesh =
+            wanted.contains(name) || world.0.service_named(name).is_some_and(|one| Order::of(&one.spec).is_in_mesh);
+    }
 }
 
 impl Plan {
@@ -285,7 +302,7 @@ fn follow_order(world: &World, present: &Service, wanted: &ServiceSpec) -> Optio
         .update_status
         .as_ref()
         .is_some_and(|update| matches!(update.state, UpdateState::Paused | UpdateState::RollbackPaused));
-    let mut order = known;
+    let mut order = Order { is_in_mesh: wanted_order.is_in_mesh, ..known };
     if !is_paused && present.spec.update == wanted.update {
         order.pace = wanted_order.pace;
     }

@@ -32,7 +32,9 @@ pub fn role(name: &str) -> Option<Value> {
 fn in_namespace(role: &str, kind: &Kind) -> Option<Value> {
     let is_hidden =
         (kind.group() == GROUP && role != "admin") || (matches!(kind.kind, "Secret" | "Lease") && role == "view");
-    let changes = role != "view" && matches!(kind.class, Class::Workload | Class::Stored) && kind.kind != "Endpoints";
+    let changes = role != "view"
+        && matches!(kind.class, Class::Workload | Class::Stored)
+        && !matches!(kind.kind, "Endpoints" | "EndpointSlice");
     let verbs =
         READ.iter().chain(["create", "update", "patch", "delete", "deletecollection"].iter().filter(|_| changes));
     let subs = kind.sub.iter().filter(|sub| changes || ["status", "scale", "log"].contains(sub));

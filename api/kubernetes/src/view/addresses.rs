@@ -1,14 +1,16 @@
 //! The fixed addresses of Services in the subnet that all pods share.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use skep_proto::model::Document;
 use skep_proto::model::document::Kind;
+use skep_proto::model::kube::backends::why_forbidden;
 use skep_proto::model::kube::namespace::{KubeService, Namespace, api_address};
+use skep_proto::model::view::INFRA;
 
 use super::{World, meta};
 use crate::kinds::known;
@@ -20,6 +22,13 @@ impl World {
     /// `None` until all nodes can run pods on it, or if the cluster's pools have no room.
     pub fn pod_subnet(&self) -> Option<Ipv4Net> {
         skep_operations::pod_network::subnet(&*self.0)
+    }
+
+    /// Why no Service may lead to an address. The cluster's own range has the tasks of all networks.
+    pub fn why_no_backend(&self, address: IpAddr) -> Option<String> {
+        let infra = self.0.cluster().and_then(|cluster| cluster.infra).unwrap_or(INFRA.into());
+        let own = || infra.contains(&address).then(|| format!("may not be in the cluster's own range ({infra})"));
+        why_forbidden(address).map(str::to_owned).or_else(own)
     }
 
     pub fn address_holders(&self) -> Holders {

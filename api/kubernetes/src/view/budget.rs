@@ -8,6 +8,7 @@ use skep_proto::model::kube::budget::{self, Amount};
 
 use super::World;
 use crate::selector::{matches_label_selector, read_label_selector};
+use crate::types::pod::Pod;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
@@ -57,7 +58,6 @@ pub fn read(name: &str, spec: &Value) -> Option<budget::Budget> {
 
 /// Ready, and not being deleted.
 pub fn is_healthy(pod: &Value) -> bool {
-    let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-    pod["metadata"].get("deletionTimestamp").is_none()
-        && conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
+    let pod = Pod::of(pod);
+    pod.is_ready() && !pod.is_terminating()
 }

@@ -164,7 +164,7 @@ impl World {
             ("Service", _) => self.services(namespace),
             ("Event", _) => self.events(namespace).into_iter().chain(stored()).collect(),
             ("Endpoints", _) => self.endpoints(namespace).into_iter().chain(stored()).collect(),
-            ("EndpointSlice", _) => self.endpoint_slices(namespace),
+            ("EndpointSlice", _) => self.endpoint_slices(namespace).into_iter().chain(stored()).collect(),
             ("PersistentVolumeClaim", _) => self.claims(namespace),
             ("Lease", _) if namespace == Some(LEASES) => self.0.nodes().iter().map(|node| node::lease(node)).collect(),
             ("Job", _) => self.workloads(kind, namespace).into_iter().chain(self.runs(namespace)).collect(),
@@ -174,7 +174,7 @@ impl World {
         found.extend(self.builtin(kind, namespace));
         // The sort is stable, so of two objects with one name the first stays.
         found.sort_by_cached_key(key);
-        if matches!(kind.kind, "Service" | "ServiceAccount" | "Endpoints") {
+        if matches!(kind.kind, "Service" | "ServiceAccount" | "Endpoints" | "EndpointSlice") {
             found.dedup_by_key(|object| key(object));
         }
         found.into_iter().map(|object| finished(kind, object)).collect()

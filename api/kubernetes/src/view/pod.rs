@@ -262,6 +262,11 @@ impl World {
         shown.max_by_key(|task| task.meta.created_at).map(|task| PodTask { task })
     }
 
+    /// The labels and `spec` that a task has from its template.
+    pub fn shape_of(&self, task: &Task) -> Value {
+        self.new_shape(task, &Origin::of_task(task))
+    }
+
     /// What a pod has in common with the others of its service and template: labels, controller and `spec`.
     fn shape(&self, task: &Task, origin: &Origin, known: &mut Shapes) -> Value {
         known.entry((task.service, task.spec_version)).or_insert_with(|| self.new_shape(task, origin)).clone()

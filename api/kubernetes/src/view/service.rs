@@ -10,7 +10,7 @@ use skep_proto::model::{Document, Service};
 
 use super::World;
 use super::meta::{self, time, uid};
-use super::origin::Origin;
+use super::origin::{Origin, service_names};
 use super::template::SERVICE_LABEL;
 use super::workload::DOCKER;
 use crate::kinds::{KINDS, Kind, known};
@@ -49,7 +49,7 @@ impl World {
 
     pub fn stored_service(&self, document: &Document) -> Value {
         let mut object = meta::stored(document);
-        let selected = self.selected(document.namespace(), &object["spec"]["selector"]);
+        let mut selected = self.selected(document.namespace(), &object["spec"]["selector"]);
         if Self::needs_address(&object) {
             // The fixed address does not lead to pods of the first model.
             let of_first_model = selected.iter().find(|service| PodDetails::of_task(&service.spec.task).is_none());
@@ -59,6 +59,7 @@ impl World {
             object["spec"]["clusterIPs"] = address.iter().map(|address| json!(address)).collect();
         }
         object["status"] = json!({"loadBalancer": {}});
+        selected.extend(self.holder_of(document));
         let Some(service) = selected.first() else { return object };
         let kind = object["spec"]["type"].as_str().unwrap_or_default().to_owned();
         // Earlier releases left the choice of a node port to the workload. The planner stores what is shown here.
@@ -97,6 +98,11 @@ impl World {
         object
     }
 
+    /// The service without tasks that holds the published ports and routes of a Service.
+    pub fn holder_of(&self, document: &Document) -> Option<Arc<Service>> {
+        self.0.service_named(&holder_name(document)).filter(|service| Origin::of(service).document == Some(document.id))
+    }
+
     /// The services of the cluster whose pods a selector selects.
     pub fn selected(&self, namespace: &str, selector: &Value) -> Vec<Arc<Service>> {
         let workloads = KINDS.iter().filter(|kind: &&Kind| kind.is_workload());
@@ -109,6 +115,11 @@ impl World {
         };
         documents.filter(is_selected).filter_map(|document| self.service_of(&document)).collect()
     }
+}
+
+pub fn holder_name(service: &Document) -> String {
+    let [_, with_kind] = service_names("Service", service.namespace(), service.name());
+    with_kind
 }
 
 fn address(service: &Service) -> Option<String> {

@@ -158,6 +158,7 @@ impl Affected {
             "Service" | "Endpoints" | "EndpointSlice" if of.is_workload() || is_service => {
                 self.namespaces.insert(namespace);
             }
+            "EndpointSlice" if of.kind == "Endpoints" => drop(self.namespaces.insert(namespace)),
             "Event" if of.is_workload() || of.kind == "PersistentVolumeClaim" => {
                 self.namespaces.insert(namespace);
             }

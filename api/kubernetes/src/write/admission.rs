@@ -98,8 +98,8 @@ pub fn admit(
         let text = "a Job can be suspended only from its creation on: delete it to stop its pods";
         return invalid("spec.suspend", text.to_owned());
     }
-    if kind.kind == "Endpoints" && object.get("subsets").is_some() {
-        return Ok(vec!["subsets: these addresses get no connections: use a Service of type ExternalName".to_owned()]);
+    if matches!(kind.kind, "Endpoints" | "EndpointSlice") {
+        return super::endpoints::admit(world, kind, old, object);
     }
     if rbac::is_binding(kind.kind)
         && object["roleRef"]["kind"] != "ClusterRole"

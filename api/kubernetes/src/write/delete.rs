@@ -15,6 +15,7 @@ use crate::planner::released;
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::selector::{Selector, matches_label_selector};
+use crate::types::pod::{Phase, Pod};
 use crate::view::World;
 use crate::view::budget::{Budget, is_healthy};
 use crate::view::builtin::is_builtin;
@@ -152,7 +153,7 @@ pub async fn all(
 pub fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let pod = world.get(&target.kind, target.namespace(), target.name());
     // `kubectl drain` continues where a pod is gone.
-    let pod = pod.filter(|pod| !matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")));
+    let pod = pod.filter(|pod| !Pod::of(pod).has_ended());
     let pod = pod.ok_or_else(|| Refusal::not_found(&target.kind, target.name()))?;
     let Decision { writes, answer, reread: _ } = decide(world, target, options)?;
     let writes = [charge_budgets(world, target.namespace(), &pod)?, writes].concat();
@@ -163,7 +164,8 @@ pub fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<
 /// concurrent evictions one is decided again.
 fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Write>, Refusal> {
     let (kind, mut writes) = (known("PodDisruptionBudget"), Vec::new());
-    let is_exempt = pod["status"]["phase"] == "Pending" || pod["metadata"].get("deletionTimestamp").is_some();
+    let typed = Pod::of(pod);
+    let is_exempt = typed.status.phase == Phase::Pending || typed.is_terminating();
     for document in world.documents(kind, Some(namespace)).iter().filter(|_| !is_exempt) {
         let mut object = document.object()?;
         if !matches_label_selector(&object["spec"]["selector"], &pod["metadata"]["labels"]) {

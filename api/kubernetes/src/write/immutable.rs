@@ -39,6 +39,7 @@ fn fields(kind: &str) -> &'static [&'static str] {
         "PersistentVolume" => &["/spec/hostPath/path", "/spec/local/path", "/spec/nfs/path", "/spec/nfs/server"],
         "PersistentVolumeClaim" => &["/spec/accessModes", "/spec/volumeMode", "/spec/selector"],
         "Job" => &["/spec/template", "/spec/completions", "/spec/completionMode"],
+        "EndpointSlice" => &["/addressType"],
         "Secret" => &["/type"],
         "StorageClass" => &["/provisioner", "/reclaimPolicy", "/volumeBindingMode"],
         "PriorityClass" => &["/value", "/preemptionPolicy"],

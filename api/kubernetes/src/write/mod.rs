@@ -7,6 +7,7 @@ mod claim;
 
 mod delete;
 mod docker;
+mod endpoints;
 mod eviction;
 mod guest;
 mod immutable;

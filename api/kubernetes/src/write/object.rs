@@ -11,7 +11,7 @@ use super::claim::Binding;
 use super::store::{Decision, Write};
 use super::{admission, claim, docker, node, operate, pod, pod_security, service, template};
 use crate::collector::deletion::lingers;
-use crate::kinds::{Class, DEFINITION, Kind, known};
+use crate::kinds::{DEFINITION, Kind, known};
 use crate::metadata::Metadata;
 use crate::options::WriteOptions;
 use crate::patch::{self, Layout};
@@ -25,12 +25,9 @@ use crate::{custom, schema};
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
     let kind = &target.kind;
-    match (kind.kind, kind.class) {
-        ("Node", _) => node::decide(world, target, change, options),
-        (_, Class::Computed) => {
-            Err(Refusal::no_method(format!("{} are made by skep from the Services", kind.plural())))
-        }
-        (DEFINITION, _) if !world.has_life_cycle() => Err(Refusal::needs_upgrade("a CustomResourceDefinition")),
+    match kind.kind {
+        "Node" => node::decide(world, target, change, options),
+        DEFINITION if !world.has_life_cycle() => Err(Refusal::needs_upgrade("a CustomResourceDefinition")),
         _ => stored(world, target, change, options),
     }
 }
@@ -205,6 +202,7 @@ fn place(world: &World, target: &Target, name: &str, exists: bool, object: &mut 
 fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Refusal> {
     let advice = match target.kind.kind {
         "Endpoints" => "lists the pods that its Service selects: change that",
+        "EndpointSlice" => "follows the selector or the Endpoints of its Service: change those",
         "Service" if is_builtin(&target.kind, target.namespace(), name) => "leads to this API, and cannot be changed",
         "Service" => "is one of docker: change it with docker service update",
         "PersistentVolumeClaim" => "belongs to its StatefulSet: change the template there",

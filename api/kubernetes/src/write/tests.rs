@@ -129,6 +129,7 @@ fn example(kind: &Kind, name: &str) -> Value {
         return object;
     }
     match kind.kind {
+        "EndpointSlice" => object["addressType"] = json!("IPv4"),
         "RuntimeClass" => object["handler"] = json!("runc"),
         DEFINITION => return custom::definition(name, &json!({"type": "object"})),
         _ => {}

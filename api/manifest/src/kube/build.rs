@@ -15,6 +15,7 @@ use skep_proto::model::{Annotations, Labels, ServiceMode, ServiceSpec, TaskSpec}
 use skep_proto::settings::normalise_service;
 
 use super::extension;
+use super::frontends::{self, Frontends};
 use super::ingress::labels::Routes;
 use super::known::NEEDS_DETAILS;
 use super::meta::{DEFAULT, Meta};
@@ -35,12 +36,12 @@ pub fn parts(objects: &Objects, stack: &str, problems: &mut Problems) -> Parts {
     with_workloads(objects, stack, problems).0
 }
 
-/// Also returns what nodes know of the pods of each service, and the routes of each Ingress.
+/// Also returns what nodes know of the pods of each workload, the routes of each Ingress, and their owners.
 pub fn with_workloads(
     objects: &Objects,
     stack: &str,
     problems: &mut Problems,
-) -> (Parts, Vec<PodsOfService>, Vec<(SourceLocation, IngressRoutes)>) {
+) -> (Parts, Vec<PodsOfService>, Vec<(SourceLocation, IngressRoutes)>, Frontends) {
     objects.check_claims(stack, problems);
     let mut build = Build {
         routes: Routes::resolve(objects, stack, problems),
@@ -50,6 +51,7 @@ pub fn with_workloads(
         uses: Uses::default(),
         parts: Parts::default(),
         pods: Vec::new(),
+        frontends: Frontends::default(),
     };
     let unused =
         objects.autoscalers.iter().filter(|one| !objects.workloads.iter().any(|workload| one.is_for(workload)));
@@ -66,11 +68,12 @@ pub fn with_workloads(
     {
         let text = format!("the Service {} selects no workload of the files", service.meta.name);
         problems.warn_missing(service.meta.location, text);
+        build.holder(service);
     }
-    let Build { networks, uses, mut parts, pods, routes, .. } = build;
+    let Build { networks, uses, mut parts, pods, routes, frontends, .. } = build;
     parts.networks = networks.used.values().cloned().collect();
     parts.files = uses.files.into_values().collect();
-    (parts, pods, routes.into_stored())
+    (parts, pods, routes.into_stored(), frontends)
 }
 
 /// The name of an object in the cluster. Names of other namespaces than the stack's own are prefixed with the
@@ -100,9 +103,24 @@ struct Build<'a> {
     uses: Uses,
     parts: Parts,
     pods: Vec<PodsOfService>,
+    frontends: Frontends,
 }
 
 impl Build<'_> {
+    fn holder(&mut self, service: &Service) {
+        let Some(name) = self.objects.known.holders.get(&service.meta.name) else { return };
+        let routes = self.frontends(name, &[service], None);
+        self.parts.services.extend(frontends::holder(service, self.stack, name, routes));
+    }
+
+    /// Gives `owner` the frontends of the Services. Returns the labels of its routes.
+    fn frontends(&mut self, owner: &str, services: &[&Service], pod: Option<&Pod>) -> Labels {
+        services.iter().for_each(|service| self.frontends.add_ports(service, owner));
+        let (routes, secrets) = self.routes.of_owner(owner, services, pod, &mut self.frontends);
+        self.uses.files.extend(secrets.into_iter().map(|file| ((file.kind, file.name.clone()), file)));
+        routes
+    }
+
     fn workload(&mut self, workload: &Workload, selected: &mut BTreeSet<usize>, problems: &mut Problems) {
         let meta = &workload.meta;
         meta.check(problems);
@@ -147,8 +165,7 @@ impl Build<'_> {
         let services = if is_second && pod.host_network { Vec::new() } else { services };
         let (endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
-        let (routes, secrets) = self.routes.of_workload(&services, &pod);
-        self.uses.files.extend(secrets.into_iter().map(|file| ((file.kind, file.name.clone()), file)));
+        let routes = self.frontends(&name, &services, Some(&pod));
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)
         } else if pod.host_network {
@@ -324,14 +341,7 @@ fn endpoint_and_names(
                 problems.add(port.location, text);
                 continue;
             };
-            let published = match service.service_type {
-                ServiceType::ClusterIp | ServiceType::Headless => Vec::new(),
-                ServiceType::NodePort => vec![port.node_port],
-                ServiceType::LoadBalancer => {
-                    [Some(port.port), port.node_port].into_iter().filter(Option::is_some).collect()
-                }
-            };
-            endpoint.ports.extend(published.into_iter().map(|published| PortConfig {
+            endpoint.ports.extend(service.published(port).into_iter().map(|published| PortConfig {
                 name: if is_docker && port.has_plain_name() { String::new() } else { port.name.clone() },
                 protocol: port.protocol,
                 target,

@@ -48,6 +48,9 @@ pub struct ClusterContext {
     pub has_life_cycle: bool,
     /// A node has a release without the [filters](skep_proto::model::route::filters) of routes.
     pub lacks_filters: bool,
+    /// For each Service that may have backends although it selects no template: the name of a service without tasks,
+    /// which then holds its published ports and routes.
+    pub holders: BTreeMap<String, String>,
 }
 
 /// What `skep apply` fetches from a manager before it reads manifests.

@@ -17,6 +17,7 @@ mod data;
 pub mod earlier;
 pub mod export;
 mod extension;
+mod frontends;
 mod ingress;
 pub mod known;
 mod meta;

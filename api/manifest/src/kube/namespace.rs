@@ -22,6 +22,7 @@ pub fn workload(workload: &Workload, service: &str, pod: &Pod, context: &Context
     let added = context.added_labels.clone().into_iter().filter(is_same_for_all);
     namespace::Workload {
         relabelled: BTreeMap::new(),
+        earlier: BTreeMap::new(),
         service: service.to_owned(),
         labels: workload.template.meta.labels.clone().into_iter().chain(added).collect(),
         ports: pod.ports.iter().filter(|port| !port.name.is_empty()).cloned().collect(),
@@ -46,6 +47,7 @@ pub fn service(service: &Service) -> KubeService {
         ports: service.ports.iter().map(port).collect(),
         publishes_unready: service.publishes_unready,
         is_sticky: service.is_sticky,
+        ..KubeService::default()
     }
 }
 

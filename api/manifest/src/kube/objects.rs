@@ -29,7 +29,7 @@ pub struct Read {
     pub parts: Parts,
     /// For each service of `parts`, the position of its object.
     pub origins: Vec<usize>,
-    /// Without its name and labels. It has a workload for each service of `parts`.
+    /// Without its name and labels. Its Services have all their frontends.
     pub namespace: Namespace,
     /// For each Ingress that the gateway serves, with its position.
     pub routes: Vec<(usize, IngressRoutes)>,
@@ -63,11 +63,13 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         let is_job = object["kind"] == "Job";
         found.read(&to_node(object, (file, is_job), &mut String::new(), &mut fields), &mut problems);
     }
-    let (mut parts, workloads, routes) = build::with_workloads(&found, stack, &mut problems);
+    let (mut parts, workloads, routes, frontends) = build::with_workloads(&found, stack, &mut problems);
     if found.known.is_current() {
         super::ports::settle(&mut parts.services, &found.known);
     }
-    let services = found.services.iter().map(super::namespace::service).collect();
+    let mut frontends = frontends.settled(&parts.services);
+    let mut services = Vec::from_iter(found.services.iter().map(super::namespace::service));
+    services.iter_mut().for_each(|service| service.frontends = frontends.remove(&service.name).unwrap_or_default());
     check::stack(&parts, &mut problems);
     let position = |location: SourceLocation| location.file.position();
     let finding = |problem: &Problem| Finding {

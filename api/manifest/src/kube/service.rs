@@ -72,6 +72,19 @@ pub struct Service {
     pub is_sticky: bool,
 }
 
+impl Service {
+    /// The numbers of a port on the nodes; `None` for one that is yet to be chosen.
+    pub fn published(&self, port: &ServicePort) -> Vec<Option<u16>> {
+        match self.service_type {
+            ServiceType::ClusterIp | ServiceType::Headless => Vec::new(),
+            ServiceType::NodePort => vec![port.node_port],
+            ServiceType::LoadBalancer => {
+                [Some(port.port), port.node_port].into_iter().filter(Option::is_some).collect()
+            }
+        }
+    }
+}
+
 const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     what: "a Service",
     known: &["type", "selector", "ports", "clusterIP", "publishNotReadyAddresses", "ipFamilies", "ipFamilyPolicy"],

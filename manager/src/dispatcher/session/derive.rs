@@ -146,6 +146,7 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
             && task.desired <= TaskState::Running
             && !is_step
             && view.node(node).is_none_or(|node| !node.unready().contains(&task.id)),
+        spec_version: task.spec_version,
         is_canary: false,
         is_starting: task.state >= TaskState::Starting
             && task.desired == TaskState::Running
@@ -210,6 +211,7 @@ fn container_name(view: &dyn ClusterView, task: &TaskFacts) -> Option<String> {
 /// removed service stop. New connections find no port, as nodes are no longer sent the service.
 pub fn is_in_mesh(service: &Service) -> bool {
     service.endpoint.ports.iter().any(|port| port.mode == PublishMode::Ingress && port.published.is_some())
+        || service.spec.order.is_some_and(|order| order.is_in_mesh)
         || skep_proto::model::route::has_any(&service.spec.annotations.labels)
 }
 

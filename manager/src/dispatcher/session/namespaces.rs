@@ -20,10 +20,13 @@ enum Sent {
     Version(Version),
     /// [`Namespace::closed`].
     Closed,
+    /// The node has no use for this version.
+    Skipped(Version),
 }
 
 impl SentNamespaces {
-    /// A node with pods gets all namespaces, because its pods may connect to those of any other.
+    /// A node with pods gets all namespaces, because its pods may connect to those of any other. Other nodes
+    /// get those with frontends.
     pub fn diff(
         &mut self,
         view: &dyn ClusterView,
@@ -33,22 +36,28 @@ impl SentNamespaces {
     ) {
         let mut networks = networks.iter().filter_map(|id| view.network(*id));
         let has_pods = networks.any(|network| network.spec.annotations.labels.contains_key(NETWORK_LABEL));
-        let is_able = || view.node(node).is_some_and(|node| node.supports(Feature::PodDetails));
+        let feature = if has_pods { Feature::PodDetails } else { Feature::Backends };
+        let is_able = view.node(node).is_some_and(|node| node.supports(feature));
         let mut before = std::mem::take(&mut self.0);
-        for document in if has_pods && is_able() { view.namespaces() } else { Vec::new() } {
+        for document in if is_able { view.namespaces() } else { Vec::new() } {
             let (name, version) = (document.namespace(), document.meta.version);
             let mut sent = before.remove(name);
-            if sent != Some(Sent::Version(version)) {
+            if sent != Some(Sent::Version(version)) && (has_pods || sent != Some(Sent::Skipped(version))) {
                 let put = |namespace| AssignmentChange::PutNamespace(Arc::new(namespace));
-                match (document.read(), sent) {
+                match (document.read::<Namespace>(), sent) {
+                    (Ok(namespace), _) if !has_pods && !namespace.has_frontends() => {
+                        out.extend(sent.and_then(|sent| removal(name.to_owned(), sent)));
+                        sent = Some(Sent::Skipped(version));
+                    }
                     (Ok(namespace), _) => {
                         out.push(put(namespace));
                         sent = Some(Sent::Version(version));
                     }
                     // The node keeps the policies that it has.
                     (Err(_), Some(Sent::Version(_) | Sent::Closed)) => {}
+                    (Err(_), None | Some(Sent::Skipped(_))) if !has_pods => {}
                     // The first set of a session replaces them, so it has to deny.
-                    (Err(_), None) => {
+                    (Err(_), None | Some(Sent::Skipped(_))) => {
                         out.push(put(Namespace::closed(name, view.services().iter().map(|service| &**service))));
                         sent = Some(Sent::Closed);
                     }
@@ -56,8 +65,12 @@ impl SentNamespaces {
             }
             self.0.extend(sent.map(|sent| (name.to_owned(), sent)));
         }
-        out.extend(before.into_keys().map(AssignmentChange::RemoveNamespace));
+        out.extend(before.into_iter().filter_map(|(name, sent)| removal(name, sent)));
     }
+}
+
+fn removal(name: String, sent: Sent) -> Option<AssignmentChange> {
+    (!matches!(sent, Sent::Skipped(_))).then_some(AssignmentChange::RemoveNamespace(name))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 pub mod access;
 pub mod applied;
+pub mod backends;
 pub mod budget;
 pub mod data;
 pub mod details;

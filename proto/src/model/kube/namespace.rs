@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
+use super::backends::{Frontend, WrittenAddress};
 use super::budget::{Amount, Budget};
 use super::details::PodDetails;
 use super::selector::Selector;
@@ -63,6 +64,9 @@ pub struct Workload {
     /// The labels of the pods that clients have labelled, by the id of their task. They replace all others.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub relabelled: BTreeMap<String, Labels>,
+    /// The pods of earlier templates, by the version of their spec.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier: BTreeMap<u64, Self>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +92,12 @@ pub struct KubeService {
     pub publishes_unready: bool,
     /// All connections of a client go to the same pod.
     pub is_sticky: bool,
+    /// Without a selector: the ready addresses of its Endpoints and EndpointSlices.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<WrittenAddress>,
+    /// Those whose owners' tasks are not exactly its backends.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub frontends: Vec<Frontend>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,6 +163,14 @@ impl Stored for Namespace {
 impl Namespace {
     pub fn path(name: &str) -> String {
         Self::KIND.path(name, NAME)
+    }
+
+    pub fn frontends(&self) -> impl Iterator<Item = (&KubeService, &Frontend)> {
+        self.services.iter().flat_map(|service| service.frontends.iter().map(move |frontend| (service, frontend)))
+    }
+
+    pub fn has_frontends(&self) -> bool {
+        self.frontends().next().is_some()
     }
 
     /// Stands in for a document that cannot be read: the pods have no connections, and none may be evicted. `services`

@@ -26,6 +26,9 @@ pub struct Order {
     pub failures: Option<u64>,
     /// `None` for an update by Docker's settings. Stored since cluster version 16.
     pub pace: Option<Pace>,
+    /// Its tasks are behind a [frontend](super::backends::Frontend) of another service, so all nodes route to them.
+    /// Stored since cluster version 16.
+    pub is_in_mesh: bool,
 }
 
 /// The limits of a rollout (apps/v1).

@@ -5,12 +5,16 @@ use super::error::At;
 use super::field::{Field, message, record, required};
 use crate::gateway as wire;
 use crate::gateway::gateway_change::Change;
-use skep_proto::model::gateway::{CanaryShare, GatewayChange, HostCertificate, NodeGateway, RoutedService};
+use skep_proto::model::gateway::{
+    CanaryShare, GatewayChange, HostCertificate, NodeGateway, RouteBackend, RouteBackends, RoutedService,
+};
 use skep_proto::model::route::RouteAddress;
 use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
 
 record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained, floating });
-record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports, reserved });
+record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports, reserved, backends });
+record!(RouteBackends { route, port, members });
+record!(RouteBackend { task, address });
 record!(RouteAddress { host, path, is_exact });
 record!(CanaryShare { began, percent });
 record!(HostCertificate { host, pem, thumbprint, digest });

@@ -40,7 +40,7 @@ record!(ScheduledRuns { decided_at, last_at, iteration });
 record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage });
 record!(ServiceStorage { volumes, anonymous, beside, nodes, home, relative });
 record!(RelativeMount { target, path, import });
-record!(Order { members, partition, deadline, failures, pace });
+record!(Order { members, partition, deadline, failures, pace, is_in_mesh });
 record!(Pace { surge, unavailable, min_ready, deadline, waits_out_failures });
 choice!(Members { Ordered, Parallel });
 record!(PreviousSpec { spec, spec_version });

@@ -226,7 +226,7 @@ structs! {
     ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage }
     ServiceStorage { volumes, anonymous, beside, nodes, home, relative }
     RelativeMount { target, path, import }
-    Order { members, partition, deadline, failures, pace }
+    Order { members, partition, deadline, failures, pace, is_in_mesh }
     Pace { surge, unavailable, min_ready, deadline, waits_out_failures }
     PreviousSpec { spec, spec_version }
     UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports }
@@ -375,7 +375,7 @@ structs! {
     Peer { node, index, data_path, wireguard, ipv4_only, serves_api }
     OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port }
     ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects }
-    EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting }
+    EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting, spec_version }
     EndpointAddress { network, address, aliases, names }
 }
 

@@ -13,7 +13,7 @@ use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Pee
 record!(Peer { node, index, data_path, wireguard, ipv4_only, serves_api });
 record!(OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port });
 record!(ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects });
-record!(EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting });
+record!(EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting, spec_version });
 record!(EndpointAddress { network, address, aliases, names });
 
 impl From<&Namespace> for wire::Namespace {

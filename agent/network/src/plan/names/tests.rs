@@ -71,6 +71,7 @@ fn task(step: &Step) -> EndpointView {
         serving: step.bits & 1 == 0,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     }
 }
 
@@ -279,6 +280,7 @@ fn numbered(number: u128, service: Option<ServiceId>) -> EndpointView {
         serving: true,
         is_canary: false,
         is_starting: false,
+        spec_version: 0,
     }
 }
 

@@ -10,15 +10,14 @@ mod services;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use ipnet::{IpNet, Ipv4Net};
-use skep_proto::model::kube::namespace::{Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, POD_NETWORK, Workload};
-use skep_proto::model::kube::selector::Selector;
-use skep_proto::model::view::{EndpointView, NetworkView};
-use skep_proto::model::{Labels, NetworkId, TaskId};
+use skep_proto::model::NetworkId;
+use skep_proto::model::kube::backends::Resolved;
+use skep_proto::model::kube::namespace::POD_NETWORK;
+use skep_proto::model::view::NetworkView;
 
 use super::change::{Backends, Change};
 
@@ -28,28 +27,6 @@ pub struct Pods {
     /// The network that all namespaces share, if this node has it.
     network: Option<(NetworkId, Ipv4Net)>,
     namespaces: OrdMap<String, Arc<Resolved>>,
-}
-
-/// A namespace with its pods.
-#[derive(Debug)]
-struct Resolved {
-    spec: Arc<Namespace>,
-    pods: BTreeMap<TaskId, Pod>,
-}
-
-#[derive(Debug)]
-struct Pod {
-    /// A position in the namespace's workloads.
-    workload: usize,
-    /// Empty if it has none of its own.
-    hostname: String,
-    /// Only for a member of a StatefulSet, and a pod that was labelled; the others have those of their workload.
-    labels: Option<Labels>,
-    /// On all networks that this node has.
-    addresses: Vec<IpAddr>,
-    /// On the shared network, which pods of earlier releases lack.
-    address: Option<IpAddr>,
-    serving: bool,
 }
 
 impl Pods {
@@ -79,6 +56,11 @@ impl Pods {
         names
     }
 
+    /// The subnet of the shared network, if that is among these.
+    pub fn subnet_among(&self, networks: &BTreeSet<NetworkId>) -> Option<Ipv4Net> {
+        self.network.filter(|(id, _)| networks.contains(id)).map(|(_, subnet)| subnet)
+    }
+
     pub fn names(&self) -> BTreeSet<String> {
         self.namespaces.keys().cloned().collect()
     }
@@ -95,13 +77,11 @@ impl Pods {
                 self.namespaces.remove(name);
                 continue;
             };
-            let mut pods = BTreeMap::new();
-            for (position, workload) in spec.workloads.iter().enumerate() {
-                let tasks = ids.get(workload.service.as_str()).into_iter().flat_map(|id| backends.tasks(*id));
-                let endpoints = tasks.filter_map(|task| view.endpoints.get(&task));
-                pods.extend(endpoints.map(|task| (task.task, Pod::new(task, (position, workload), network))));
-            }
-            self.namespaces.insert(name.clone(), Arc::new(Resolved { spec: spec.clone(), pods }));
+            let tasks_of = |service: &str| {
+                let tasks = ids.get(service).into_iter().flat_map(|id| backends.tasks(*id));
+                tasks.filter_map(|task| view.endpoints.get(&task)).collect()
+            };
+            self.namespaces.insert(name.clone(), Arc::new(Resolved::new(spec, network, tasks_of)));
         }
     }
 }
@@ -113,42 +93,6 @@ pub fn is_for_pods(view: &NetworkView, network: NetworkId) -> bool {
 }
 
 /// Of a service, a task or a network: their names begin with their stack's.
-fn namespace_of(name: &str) -> &str {
+pub fn namespace_of(name: &str) -> &str {
     name.split_once('_').map_or("", |(namespace, _)| namespace)
-}
-
-impl Resolved {
-    fn workload(&self, pod: &Pod) -> &Workload {
-        &self.spec.workloads[pod.workload]
-    }
-
-    fn labels<'a>(&'a self, pod: &'a Pod) -> &'a Labels {
-        pod.labels.as_ref().unwrap_or(&self.workload(pod).labels)
-    }
-
-    fn select<'a>(&'a self, selector: &'a Selector) -> impl Iterator<Item = &'a Pod> {
-        self.pods.values().filter(|pod| selector.matches(self.labels(pod)))
-    }
-}
-
-impl Pod {
-    fn new(task: &EndpointView, (position, workload): (usize, &Workload), network: Option<NetworkId>) -> Self {
-        let shared = task.addresses.iter().find(|own| Some(own.network) == network);
-        let mut pod = Self {
-            workload: position,
-            hostname: workload.hostname.clone(),
-            labels: None,
-            addresses: task.addresses.iter().map(|own| own.address.addr()).collect(),
-            address: shared.map(|own| own.address.addr()),
-            serving: task.serving,
-        };
-        if let Some(ordinal) = task.slot().and_then(|slot| slot.checked_sub(1)).filter(|_| workload.has_members) {
-            pod.hostname = format!("{}-{ordinal}", workload.hostname);
-            let own = [(POD_NAME_LABEL, pod.hostname.clone()), (POD_INDEX_LABEL, ordinal.to_string())];
-            let own = own.map(|(key, value)| (key.to_owned(), value));
-            pod.labels = Some(workload.labels.clone().into_iter().chain(own).collect());
-        }
-        pod.labels = workload.own_labels(task.task).cloned().or(pod.labels);
-        pod
-    }
 }

@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use skep_proto::model::NetworkId;
+use skep_proto::model::kube::backends::with_same_ports;
 use skep_proto::model::kube::namespace::{API_PORT, KubeService, api_address};
 use skep_proto::model::pod::PortRedirect;
 use skep_proto::model::service::Protocol;
 use skep_proto::model::view::NetworkView;
 
-use super::{Pod, Pods, Resolved};
+use super::{Pods, Resolved};
 use crate::config::node_addresses;
 use crate::plan::balance;
 use crate::plan::vip::{Changed, VipBackends, Vips};
@@ -76,38 +77,13 @@ impl Pods {
     fn vips_of(&self, namespace: &Resolved, known: &Vips) -> Vec<((NetworkId, IpAddr), Arc<VipBackends>)> {
         let with_address = namespace.spec.services.iter().filter_map(|service| Some((self.key(service)?, service)));
         let vip = |(key, service): (_, &KubeService)| {
-            let (pods, ports) = namespace.behind(service);
+            let pods = with_same_ports(namespace.backends(service));
+            let ports = pods.first().map(|first| first.ports.clone()).unwrap_or_default();
             let wanted = pods.iter().filter_map(|pod| pod.address).collect();
             let tasks = balance::arrange(known.get(&key).map_or(&[], |known| &known.tasks), &wanted);
             let redirects = ports.into_iter().filter(|port| port.port != port.target).collect();
             (key, Arc::new(VipBackends { tasks, redirects }))
         };
         with_address.map(vip).collect()
-    }
-}
-
-impl Resolved {
-    /// The pods that a Service selects, ready or not.
-    pub(super) fn selected<'a>(&'a self, service: &'a KubeService) -> impl Iterator<Item = &'a Pod> {
-        (!service.selector.is_empty()).then(|| self.select(&service.selector)).into_iter().flatten()
-    }
-
-    /// The pods that get a Service's connections, and its ports with their numbers there. An address translates each
-    /// port in one way, so pods whose named ports differ from those of the best match get none.
-    pub(super) fn behind<'a>(&'a self, service: &'a KubeService) -> (Vec<&'a Pod>, Vec<PortRedirect>) {
-        let ports_of = |workload: usize| -> Vec<PortRedirect> {
-            let resolved = service.ports.iter().filter_map(|port| {
-                let target = self.spec.workloads[workload].port(&port.target, port.protocol)?;
-                Some(PortRedirect { protocol: port.protocol, port: port.port, target })
-            });
-            resolved.collect()
-        };
-        let mut pods: Vec<&Pod> =
-            self.selected(service).filter(|pod| pod.serving || service.publishes_unready).collect();
-        let mut workloads: BTreeSet<usize> = pods.iter().map(|pod| pod.workload).collect();
-        let ports = workloads.iter().rev().map(|one| ports_of(*one)).max_by_key(Vec::len).unwrap_or_default();
-        workloads.retain(|one| ports_of(*one) == ports && ports.is_empty() == service.ports.is_empty());
-        pods.retain(|pod| workloads.contains(&pod.workload));
-        (pods, ports)
     }
 }

@@ -1,12 +1,14 @@
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use proptest::prelude::*;
 use skep_proto::model::kube::namespace::{KubeService, Namespace, Policy, ServicePort, TargetPort, Workload};
+use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::network::Subnet;
 use skep_proto::model::service::{EndpointMode, Protocol};
-use skep_proto::model::view::{EndpointAddress, OverlayNetwork, ServiceView};
-use skep_proto::model::{NodeId, ServiceId};
+use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, ServiceView};
+use skep_proto::model::{Labels, NodeId, ServiceId, TaskId};
 
 use super::*;
 use crate::config::INFRA;
@@ -65,6 +67,7 @@ fn view(tasks: &[(u8, bool)], selected: &str) -> NetworkView {
                 serving,
                 is_canary: false,
                 is_starting: false,
+                spec_version: 0,
             },
         );
     }
@@ -126,4 +129,16 @@ proptest! {
             before = after;
         }
     }
+}
+
+#[test]
+fn an_old_pod_keeps_the_labels_and_policies_of_its_template() {
+    let mut view = view(&[(2, true), (4, true)], "a");
+    view.endpoints.get_mut(&TaskId(4)).unwrap().spec_version = 7;
+    let workload = &mut Arc::make_mut(view.namespaces.get_mut("shop").unwrap()).workloads[0];
+    workload.earlier.insert(7, workload.clone());
+    workload.labels = app("renamed");
+    let (pods, vips) = whole(&view, &Vips::new());
+    assert_eq!(vips[&(NET, IpAddr::from([10, 43, 0, 9]))].tasks, [IpAddr::from([10, 42, 1, 4])]);
+    assert_eq!([2, 4].map(|task| pods.isolation(&view, TaskId(task)).unwrap().is_open()), [true, false]);
 }

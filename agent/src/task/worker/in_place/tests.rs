@@ -130,6 +130,7 @@ async fn an_unhealthy_container_is_restarted_only_while_another_replica_serves()
             serving,
             is_canary: false,
             is_starting: true,
+            spec_version: 0,
         };
         send(&world, AssignmentChange::PutEndpoint(other)).await;
         world.node.set_health(ID, HealthStatus::Unhealthy);

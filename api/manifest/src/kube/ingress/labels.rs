@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::ROUTE_LABEL;
+use skep_proto::model::kube::backends::{Frontend, Listener};
 use skep_proto::model::route::ingress::{IngressRoutes, IngressRule};
 use skep_proto::model::route::{self, RouteAddress};
 use skep_proto::model::service::Protocol;
@@ -12,6 +13,7 @@ use skep_proto::settings::{Object, normalise};
 
 use super::{Ingress, Rule, filters};
 use crate::kube::build::{cluster_name, service_name};
+use crate::kube::frontends::Frontends;
 use crate::kube::meta::Meta;
 use crate::kube::object::Objects;
 use crate::kube::pod::Pod;
@@ -32,8 +34,8 @@ struct Entry<'a> {
     rule: &'a Rule,
     /// Of its route among the labels.
     name: String,
-    /// Its port on the pods, and the labels that do not depend on them; or what it lacks.
-    resolved: Result<(&'a TargetPort, Labels), String>,
+    /// The port of its Service, and the labels that do not depend on pods; or what it lacks.
+    resolved: Result<(&'a ServicePort, Labels), String>,
     is_served: bool,
 }
 
@@ -80,24 +82,38 @@ impl<'a> Routes<'a> {
         Self { ingresses, files: resolver.files, lacks_filters: objects.known.lacks_filters }
     }
 
-    /// The labels of a workload, and the secrets that they name. `services` are those that select its pods.
-    pub fn of_workload(&mut self, services: &[&Service], pod: &Pod) -> (Labels, Vec<DeclaredFile>) {
+    /// The labels for the routes to these Services, and the secrets that they name. A holder has no `pod`.
+    pub fn of_owner(
+        &mut self,
+        owner: &str,
+        services: &[&Service],
+        pod: Option<&Pod>,
+        frontends: &mut Frontends,
+    ) -> (Labels, Vec<DeclaredFile>) {
         let (mut labels, mut addresses) = (Labels::new(), BTreeSet::new());
         for (ingress, entries) in &mut self.ingresses {
             for entry in entries {
-                let Ok((target, own)) = &entry.resolved else { continue };
-                let port = match target {
-                    TargetPort::Number(number) => Some(*number),
-                    TargetPort::Name(name) => pod.ports.iter().find(|own| own.name == *name).map(|own| own.number),
+                let Ok((to, own)) = &entry.resolved else { continue };
+                let port = match (&to.target, pod) {
+                    (_, None) => Some(to.port),
+                    (TargetPort::Number(number), _) => Some(*number),
+                    (TargetPort::Name(name), Some(pod)) => {
+                        pod.ports.iter().find(|own| own.name == *name).map(|own| own.number)
+                    }
                 };
-                let is_behind = services.iter().any(|service| entry.rule.names(ingress, service));
-                let Some(port) = port.filter(|_| is_behind) else { continue };
+                let service = services.iter().find(|service| entry.rule.names(ingress, service));
+                let Some((port, service)) = port.zip(service) else { continue };
                 if addresses.len() >= route::MAX_ROUTES {
                     entry.resolved = Err(format!("its workload has {} routes already", route::MAX_ROUTES));
                     continue;
                 }
                 entry.is_served = true;
                 if addresses.insert(&entry.rule.address) {
+                    let listener = Listener::Route(entry.rule.address.to_string());
+                    frontends.add(
+                        service,
+                        Frontend { owner: owner.to_owned(), listener, protocol: to.protocol, port: to.port },
+                    );
                     labels.extend(ingress.route(entry.rule, &entry.name, port).into_iter().chain(own.clone()));
                 }
             }
@@ -139,8 +155,9 @@ impl<'a> Resolver<'a> {
                 }
             }
         }
-        let own = BTreeSet::from_iter(objects.workloads.iter().map(|workload| service_name(stack, &workload.meta)));
+        let mut own = BTreeSet::from_iter(objects.workloads.iter().map(|workload| service_name(stack, &workload.meta)));
         let known = &objects.known;
+        own.extend(known.holders.values().cloned());
         let taken = known.routes.iter().filter(|(_, service)| !own.contains(service));
         let taken = taken.map(|(address, service)| (address, service.as_str())).collect();
         let holder = |port: &u16| Some((*port, known.ports.get(&(Protocol::Tcp, *port))?.as_str()));
@@ -154,7 +171,7 @@ impl<'a> Resolver<'a> {
         rule: &Rule,
         name: &str,
         problems: &mut Problems,
-    ) -> Result<(&'a TargetPort, Labels), String> {
+    ) -> Result<(&'a ServicePort, Labels), String> {
         if ingress.is_foreign {
             return Err(ingress.fault.clone().unwrap_or_default());
         }
@@ -179,6 +196,11 @@ impl<'a> Resolver<'a> {
             return Err(fault.clone());
         }
         let service = self.objects.services.iter().find(|service| rule.names(ingress, service));
+        if service.is_some_and(|service| !service.external_name.is_empty()) {
+            let text = "the gateway resolves no ExternalName: use a Service without a selector, and an EndpointSlice";
+            problems.warn(rule.location, text);
+            return Err(text.into());
+        }
         let Some(port) = service.and_then(|service| rule.port_of(service)) else {
             return Err(lacks(rule.location, &format!("Service {} with this port", rule.service), problems));
         };
@@ -189,7 +211,7 @@ impl<'a> Resolver<'a> {
         {
             return Err("auth-url and certificates for wildcards need this release on all nodes".into());
         }
-        Ok((&port.target, labels))
+        Ok((port, labels))
     }
 
     /// Those that depend on other objects. A canary has the guards of its main Ingress, as in ingress-nginx.
