@@ -1,6 +1,8 @@
 //! `POST /skep/kubeconfig`, beside the Docker API on the daemon's local socket: turns the Kubernetes API on, and makes a
 //! token for it.
 
+mod account;
+
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -101,7 +103,10 @@ impl Local {
         let user: String = dns_label(&request.user).chars().take(MAX_NAME).collect();
         let name = format!("kubectl-{}-{}", user.trim_end_matches('-'), random_suffix());
         let expires = (self.backend.clock)().after(Duration::from_secs(request.ttl));
-        let token = create_token(&*control, &name, (request.role, Vec::new()), Some(expires)).await?;
+        let (token, warning) = match &request.namespace {
+            Some(namespace) => account::create(&*control, (namespace, &name), request.role, expires).await?,
+            None => (create_token(&*control, &name, (request.role, Vec::new()), Some(expires)).await?, None),
+        };
         self.open(&*control).await?;
         let cluster = control.state().cluster().ok_or(ControlError::NotInSwarm)?;
         Ok(Access {
@@ -110,6 +115,8 @@ impl Local {
             roots: cluster.trusted_roots(),
             servers: self.servers(&*control),
             server_name: SERVER_NAME.to_owned(),
+            namespace: request.namespace,
+            warning,
         })
     }
 

@@ -112,11 +112,16 @@ impl Api {
                     // The node renews the token of a pod, whose streams continue.
                     Binding::Task(task) => Credential::new(&self.backend, state, &[&access::setting_path()], None)
                         .and(&self.backend, move |state| Account::of_task(state, task).is_some()),
-                    Binding::Account(..) => {
+                    Binding::Account(..) | Binding::Secret(..) => {
+                        let secret = match &binding {
+                            Binding::Secret(_, name, _) => world.document(known("Secret"), &account.namespace, name),
+                            Binding::Task(_) | Binding::Account(..) => None,
+                        };
                         let stored = world.document(known("ServiceAccount"), &account.namespace, &account.name);
                         let setting = access::setting_path();
-                        let paths =
-                            Vec::from_iter(stored.iter().map(|document| document.path.as_str()).chain([&*setting]));
+                        let paths = Vec::from_iter(
+                            stored.iter().chain(&secret).map(|document| document.path.as_str()).chain([&*setting]),
+                        );
                         Credential::new(&self.backend, state, &paths, Some(Timestamp(claims.exp.saturating_mul(1000))))
                     }
                 };
@@ -349,10 +354,7 @@ fn describe(world: &World, custom: &[Kind], path: &str, accept: &str) -> Result<
         ["apis", group] => discovery::group(custom, group),
         ["apis", group, version] => discovery::list(custom, group, version),
         ["openapi", "v2"] if accept.contains("protobuf") => {
-            return Ok(with_type(
-                openapi::v2::encode(&openapi::v2::document(world, custom)).into(),
-                openapi::v2::PROTOBUF,
-            ));
+            return Ok(with_type(openapi::v2::protobuf(world, custom).into(), openapi::v2::PROTOBUF));
         }
         ["openapi", "v2"] => Some(openapi::v2::document(world, custom)),
         ["openapi", "v3"] => Some(openapi::index(custom)),

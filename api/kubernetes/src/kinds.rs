@@ -103,7 +103,14 @@ impl Kind {
             || self.group == crate::rbac::GROUP
             || matches!(
                 self.kind,
-                "ConfigMap" | "Secret" | "Lease" | "NetworkPolicy" | "ControllerRevision" | "PodTemplate" | DEFINITION
+                "ConfigMap"
+                    | "Secret"
+                    | "Lease"
+                    | "IngressClass"
+                    | "NetworkPolicy"
+                    | "ControllerRevision"
+                    | "PodTemplate"
+                    | DEFINITION
             )
     }
 
@@ -251,16 +258,7 @@ pub static KINDS: &[Kind] = &[
     row("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice", NAMESPACED, Class::Stored, &[], &[]),
     row("events.k8s.io", "v1", "events", "Event", NAMESPACED, Class::Stored, &["ev"], &[]),
     row("networking.k8s.io", "v1", "ingresses", "Ingress", NAMESPACED, Class::Stored, &["ing"], &["status"]),
-    row(
-        "networking.k8s.io",
-        "v1",
-        "ingressclasses",
-        "IngressClass",
-        GLOBAL,
-        Class::Kept("the gateway serves the classes skep, nginx and traefik"),
-        &[],
-        &[],
-    ),
+    row("networking.k8s.io", "v1", "ingressclasses", "IngressClass", GLOBAL, Class::Stored, &[], &[]),
     row("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy", NAMESPACED, Class::Stored, &["netpol"], &[]),
     row("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", GLOBAL, Class::Kept("there is one runtime"), &[], &[]),
     row(

@@ -1,8 +1,11 @@
 //! Tokens of service accounts: checks those of pods, and issues those that clients request (`TokenRequest`).
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use skep_proto::model::kube::token::{Claims, ISSUER, account_keys};
+use skep_backend::ControlError;
+use skep_proto::model::kube::token::{Claims, ISSUER, account_keys, user};
 use skep_proto::model::{TaskId, Timestamp};
 
 use crate::kinds::known;
@@ -11,7 +14,8 @@ use crate::rbac::Account;
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::World;
-use crate::view::meta::time;
+use crate::view::meta::{self, time};
+use crate::write::random_suffix;
 
 /// Lifetimes in seconds. A longer one is shortened, as in Kubernetes.
 const DEFAULT_SECONDS: u64 = 3600;
@@ -24,6 +28,8 @@ pub enum Binding {
     Task(TaskId),
     /// With its uid.
     Account(Account, String),
+    /// With the name of the Secret that holds the token, and the token in base64.
+    Secret(Account, String, String),
 }
 
 #[derive(Default, Deserialize)]
@@ -40,6 +46,10 @@ impl Binding {
         match self {
             Self::Task(task) => Account::of_task(&*world.0, *task),
             Self::Account(account, uid) => (uid_of(world, account).as_ref() == Some(uid)).then(|| account.clone()),
+            Self::Secret(account, name, token) => {
+                let secret = meta::content(&*world.document(known("Secret"), &account.namespace, name)?);
+                (secret["data"]["token"] == **token && uid_of(world, account).is_some()).then(|| account.clone())
+            }
         }
     }
 }
@@ -50,7 +60,11 @@ pub fn signed(world: &World, token: &str, now: Timestamp) -> Option<(Claims, Bin
     let of_pod = Claims::verify(token, &cluster, now).map(|(claims, task)| (claims, Binding::Task(task)));
     of_pod.or_else(|| {
         let claims = Claims::verify_requested(token, &cluster, now)?;
-        let binding = Binding::Account(Account::parse(&claims.sub)?, claims.jti.clone());
+        let account = Account::parse(&claims.sub)?;
+        let binding = match claims.jti.split_once('/') {
+            Some((secret, _)) => Binding::Secret(account, secret.to_owned(), BASE64_STANDARD.encode(token)),
+            None => Binding::Account(account, claims.jti.clone()),
+        };
         Some((claims, binding))
     })
 }
@@ -81,12 +95,43 @@ pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) ->
     let aud = audiences.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![ISSUER.to_owned()]);
     let iat = now.0 / 1000;
     let claims = Claims { iss: ISSUER.to_owned(), sub: account.user(), aud, iat, exp: iat + seconds, jti: uid };
-    let key = world.0.cluster().and_then(|cluster| account_keys(&cluster).next());
-    let token = claims.sign(&key.ok_or(skep_backend::ControlError::NotInSwarm)?);
+    let token = sign(world, &claims)?;
     Ok(json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
         "metadata": {"name": account.name, "namespace": account.namespace, "creationTimestamp": time(now)},
         "spec": {"audiences": claims.aud, "expirationSeconds": seconds},
         "status": {"token": token, "expirationTimestamp": time(Timestamp(claims.exp * 1000))}}))
+}
+
+/// Gives a Secret of the type `kubernetes.io/service-account-token` its token, which lasts as long as it is there.
+pub fn fill_secret(world: &World, target: &Target, before: Option<&Value>, secret: &mut Value) -> Result<(), Refusal> {
+    const ACCOUNT: &str = "kubernetes.io/service-account.name";
+    if secret["type"] != "kubernetes.io/service-account-token" || secret["data"].get("token").is_some() {
+        return Ok(());
+    }
+    let (namespace, name) = crate::view::key(secret);
+    let Some(account) = secret["metadata"]["annotations"][ACCOUNT].as_str() else {
+        let cause = (format!("metadata.annotations[{ACCOUNT}]"), "Required value".to_owned());
+        return if before.is_some() { Ok(()) } else { Err(Refusal::invalid(&target.kind, &name, &[cause])) };
+    };
+    let (iat, jti) = (world.0.now().0 / 1000, format!("{name}/{}", random_suffix()));
+    let claims = Claims {
+        iss: ISSUER.into(),
+        sub: user(&namespace, account),
+        aud: vec![ISSUER.into()],
+        iat,
+        exp: iat + 100 * MAX_SECONDS,
+        jti,
+    };
+    let roots = world.0.cluster().map(|cluster| cluster.trusted_roots()).unwrap_or_default();
+    for (key, value) in [("token", sign(world, &claims)?), ("ca.crt", roots), ("namespace", namespace)] {
+        secret["data"][key] = json!(BASE64_STANDARD.encode(value));
+    }
+    Ok(())
+}
+
+pub fn sign(world: &World, claims: &Claims) -> Result<String, ControlError> {
+    let key = world.0.cluster().and_then(|cluster| account_keys(&cluster).next());
+    Ok(claims.sign(&key.ok_or(ControlError::NotInSwarm)?))
 }
 
 fn uid_of(world: &World, account: &Account) -> Option<String> {

@@ -100,7 +100,7 @@ fn executed<'a>(state: &'a State, service: &'a Service) -> Option<&'a Service> {
 pub fn is_in_progress(state: &State, service: &Service, now: Timestamp) -> bool {
     let found = executed(state, service).and_then(|s| Some((s, state.services().reference(s.id)?)));
     let Some((service, reference)) = found else { return false };
-    let input = Input { state, reference, service, waits: false, is_previous: false, recreates: false };
+    let input = Input::new(state, reference, service);
     let mut slots = current_slots(&input, &mut Plan::default());
     if has_failed(&input, &slots, now) {
         return false;

@@ -11,7 +11,7 @@ use skep_proto::model::kube::order::Pace;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
-    Version, schedule,
+    ServiceMode, Timestamp, Version, schedule,
 };
 use skep_proto::model::{release, route};
 
@@ -100,7 +100,7 @@ fn update_runs(context: &Context<'_>, old: Option<&Service>, service: &mut Servi
         service.runs = None;
         return;
     };
-    let from_now = ScheduledRuns { decided_at: context.at, last_at: None, iteration: 0 };
+    let from_now = ScheduledRuns { decided_at: context.at, last_at: None, iteration: 0, succeeded_at: None };
     let Some(old) = old else {
         service.runs = Some(from_now);
         return;
@@ -236,6 +236,11 @@ impl State {
             _ => context.index,
         };
         update_runs(context, old.as_deref(), &mut service);
+        if let (Some(old), Some(runs)) = (&old, &mut service.runs)
+            && self.supports(Feature::LastSuccess)
+        {
+            runs.succeeded_at = self.success_of_run(old).or(runs.succeeded_at);
+        }
         if let Some(old) = &old {
             self.release_service(old);
         }
@@ -264,6 +269,16 @@ impl State {
         self.delete_unused_specs(reference.handle());
         context.touch(Kind::Service, id.0, reference.handle());
         Ok(())
+    }
+
+    /// When the present run of a job had its last completion; `None` while it lacks one.
+    fn success_of_run(&self, job: &Service) -> Option<Timestamp> {
+        let ServiceMode::ReplicatedJob { total_completions, .. } = job.spec.mode else { return None };
+        let rows = self.rows_of_service(self.services.reference(job.id)?).map(|(_, row)| row);
+        let ends = Vec::from_iter(
+            rows.filter(|row| row.spec_version == job.iteration() && row.has_completed()).map(|row| row.status_ms),
+        );
+        (ends.len() as u64 >= total_completions).then(|| ends.into_iter().max().map(Timestamp))?
     }
 
     /// Checks that secrets and configs still exist. Not checked are a service that is being removed, and one that

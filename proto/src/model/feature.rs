@@ -71,6 +71,8 @@ pub enum Feature {
     Rollouts,
     /// Published ports and routes lead to the [backends](super::kube::backends) of Services.
     Backends,
+    /// A scheduled job has the time of its last success.
+    LastSuccess,
 }
 
 impl Feature {
@@ -99,6 +101,7 @@ impl Feature {
             | Self::WayIn
             | Self::Rollouts
             | Self::Backends
+            | Self::LastSuccess
             | Self::PathProbes => 16,
         }
     }

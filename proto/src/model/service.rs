@@ -289,6 +289,8 @@ pub struct ScheduledRuns {
     /// The spec version of the last run's tasks; 0 before the first run. The run keeps this spec if the service
     /// changes.
     pub iteration: u64,
+    /// The end of the latest earlier run that succeeded. Stored since cluster version 16.
+    pub succeeded_at: Option<Timestamp>,
 }
 
 /// The previous spec of a service.

@@ -303,7 +303,7 @@ table! {
     HIDDEN_TEMPLATE_ANNOTATION = "skep.hidden-template", [PodTemplate], ANY, "", Skep,
         "Values of the template are hidden; the name of its revision";
     ENFORCED_ANNOTATION = "io.skep.enforced", [Binding], ANY, "", Skep,
-        "The binding has an effect; it gets this when it is written";
+        "The binding, IngressClass or guard of an Ingress has an effect; set when it is written, and not shown";
     MEMBERS_LABEL = "io.skep.members", [Service], ANY, "", EarlierRelease,
         "The `podManagementPolicy` of a StatefulSet";
     PARTITION_LABEL = "io.skep.partition", [Service], ANY, "", EarlierRelease,

@@ -180,11 +180,11 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
     let shared = (world.records_claims(), world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
     let shared = (shared, world.managers_support(Feature::Rollouts));
-    let routes = (known::digest_of_routes(world), known::lacks_filters(world));
+    let routes = (known::digest_of_routes(world), known::lacks_filters(world), world.ingress_classes());
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);
         // A route of another namespace may have become free.
-        world.documents(crate::kinds::known("Ingress"), Some(&namespace)).first().map(|_| routes).hash(&mut hasher);
+        world.documents(crate::kinds::known("Ingress"), Some(&namespace)).first().map(|_| &routes).hash(&mut hasher);
         (namespace, hasher.finish())
     };
     hashers.into_iter().filter(|(namespace, _)| planned.contains(namespace)).map(finish).collect()

@@ -154,6 +154,9 @@ fn reference(name: &str) -> String {
 fn public_name(name: &str) -> String {
     let (version, kind) = name.rsplit_once('.').unwrap_or(("", name));
     match version.split_once('/') {
+        Some(("apiextensions.k8s.io", version)) => {
+            format!("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.{version}.{kind}")
+        }
         Some((group, version)) => {
             let group = group.split('.').next().unwrap_or_default();
             format!("io.k8s.api.{group}.{version}.{kind}")

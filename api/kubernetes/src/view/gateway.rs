@@ -1,5 +1,7 @@
 //! The statuses of stored objects that are no workloads, above all Ingresses and HorizontalPodAutoscalers.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::{Document, NodeState, ServiceMode};
@@ -9,6 +11,19 @@ use crate::kinds::{self, Kind};
 
 /// Addresses in the status of an Ingress at most.
 const MAX_ADDRESSES: usize = 16;
+/// The controller of an IngressClass that the gateway serves.
+pub const CONTROLLER: &str = "skep/gateway";
+
+pub fn class_of(ingress: &Value) -> &str {
+    let class = ingress["spec"]["ingressClassName"].as_str();
+    class.or(ingress["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str()).unwrap_or_default()
+}
+
+/// Its own, and for the default class the empty one.
+pub fn names_of_class(class: &Value) -> impl Iterator<Item = &str> {
+    let is_default = class["metadata"]["annotations"]["ingressclass.kubernetes.io/is-default-class"] == "true";
+    class["metadata"]["name"].as_str().into_iter().chain(is_default.then_some(""))
+}
 
 impl World {
     /// A stored object, with its status if skep computes one.
@@ -25,6 +40,7 @@ impl World {
                 Some(self.budget(document.namespace(), &object["spec"]).status(&object["metadata"]["generation"]))
             }
             "PersistentVolume" => Some(json!({"phase": self.phase_of_volume(&object)})),
+            "ResourceQuota" if object["status"].get("hard").is_none() => Some(json!({"hard": object["spec"]["hard"]})),
             _ => None,
         };
         if let Some(status) = status {
@@ -33,10 +49,22 @@ impl World {
         object
     }
 
+    /// See `ClusterContext::ingress_classes`. One that an earlier release has stored takes no site from the gateway.
+    pub fn ingress_classes(&self) -> BTreeMap<String, bool> {
+        let (mut documents, mut all) = (self.documents(kinds::known("IngressClass"), None), BTreeMap::new());
+        documents.sort_by_key(|document| document.meta.created_at);
+        for class in documents.iter().map(|document| meta::content(document)).filter(crate::rbac::is_enforced) {
+            all.extend(names_of_class(&class).map(|name| (name.to_owned(), class["spec"]["controller"] == CONTROLLER)));
+        }
+        all
+    }
+
+    pub fn serves(&self, ingress: &Value) -> bool {
+        skep_manifest::kube::is_served_class(class_of(ingress), &self.ingress_classes())
+    }
+
     fn ingress_status(&self, object: &Value) -> Value {
-        let class = object["spec"]["ingressClassName"].as_str();
-        let class = class.or(object["metadata"]["annotations"]["kubernetes.io/ingress.class"].as_str());
-        if !skep_manifest::kube::is_served_class(class.unwrap_or_default()) {
+        if !self.serves(object) {
             // Its own controller writes it.
             return object.get("status").cloned().unwrap_or_else(|| json!({"loadBalancer": {}}));
         }

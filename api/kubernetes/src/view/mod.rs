@@ -20,7 +20,7 @@ pub mod builtin;
 pub mod claim;
 pub mod endpoints;
 pub mod event;
-mod gateway;
+pub mod gateway;
 mod generation;
 pub mod guest;
 pub mod hidden;
@@ -48,6 +48,7 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::{Document, NodeState, Service, Task};
 
 use crate::kinds::{self, Class, Kind};
+use crate::rbac;
 use crate::selector::Selector;
 use origin::{Origin, service_names};
 
@@ -196,6 +197,12 @@ pub fn finished(kind: &Kind, mut object: Value) -> Value {
     object["kind"] = json!(kind.name());
     if let Some(metadata) = object["metadata"].as_object_mut().filter(|_| !kind.shows_generation()) {
         metadata.remove("generation");
+    }
+    // Programs that compare an object with their files would remove the mark again and again.
+    if kind.custom().is_none() && rbac::is_enforced(&object) {
+        let is_alone = object["metadata"]["annotations"].as_object().is_some_and(|all| all.len() == 1);
+        let rest = if is_alone { Value::Null } else { json!({rbac::ENFORCED: null}) };
+        crate::patch::merge(&mut object["metadata"], &json!({"annotations": rest}));
     }
     // Typed clients fail where a status is missing.
     if kind.sub.contains(&"status") && kind.class != Class::Custom && object["status"].is_null() {

@@ -136,6 +136,8 @@ pub enum Status {
     CronJob {
         active: Vec<Run>,
         last_schedule_time: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        last_successful_time: Option<String>,
     },
     /// The following are of workloads whose service does not exist yet, and have only the required fields.
     NoDaemons {
@@ -223,8 +225,14 @@ pub fn of(kind: &str, service: &Service, counts: Counts, generation: u64, revisi
             let Origin { namespace, name, .. } = Origin::of(service);
             let run =
                 Run { api_version: "batch/v1", kind: "Job", namespace, name: run_name(&name, service.iteration()) };
+            let of_this_run = if counts.succeeded >= desired { counts.ended_at } else { None };
+            let last_successful_time = of_this_run.or(service.runs.and_then(|runs| runs.succeeded_at)).map(time);
             let last_schedule_time = service.runs.and_then(|runs| runs.last_at).map(time);
-            Status::CronJob { active: (live > 0).then_some(run).into_iter().collect(), last_schedule_time }
+            Status::CronJob {
+                active: (live > 0).then_some(run).into_iter().collect(),
+                last_schedule_time,
+                last_successful_time,
+            }
         }
         _ => Status::ReplicaSet {
             observed_generation: generation,

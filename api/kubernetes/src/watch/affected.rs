@@ -159,6 +159,7 @@ impl Affected {
                 self.namespaces.insert(namespace);
             }
             "EndpointSlice" if of.kind == "Endpoints" => drop(self.namespaces.insert(namespace)),
+            "Ingress" if of.kind == "IngressClass" => self.all = true,
             "Event" if of.is_workload() || of.kind == "PersistentVolumeClaim" => {
                 self.namespaces.insert(namespace);
             }

@@ -8,6 +8,7 @@ mod claim;
 mod delete;
 mod docker;
 mod endpoints;
+mod enforced;
 mod eviction;
 mod guest;
 mod immutable;

@@ -9,19 +9,18 @@ use skep_proto::model::{Document, DocumentId, Meta};
 use super::change::{Change, PatchKind, changed, check_version, clean, field_manager, name_of, set_generation};
 use super::claim::Binding;
 use super::store::{Decision, Write};
-use super::{admission, claim, docker, node, operate, pod, pod_security, service, template};
+use super::{admission, claim, docker, enforced, node, operate, pod, pod_security, service, template};
 use crate::collector::deletion::lingers;
 use crate::kinds::{DEFINITION, Kind, known};
 use crate::metadata::Metadata;
 use crate::options::WriteOptions;
 use crate::patch::{self, Layout};
-use crate::rbac::{self, ENFORCED};
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
 use crate::view::{World, event, finished, meta};
-use crate::{custom, schema};
+use crate::{custom, schema, token};
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
     let kind = &target.kind;
@@ -136,17 +135,10 @@ fn follow_kind(
             patch::merge(object, &json!({"status": null}));
             patch::merge(object, &json!({"status": before.map(|before| &before["status"])}));
         }
-        binding if rbac::is_binding(binding) && object["metadata"]["annotations"].get(ENFORCED).is_none() => {
-            object["metadata"]["annotations"][ENFORCED] = json!("true");
-            if live.is_some_and(|live| !rbac::is_enforced(live)) {
-                warnings.push(
-                    "an earlier release stored this binding without an effect: from now on pods have its rights"
-                        .to_owned(),
-                );
-            }
-        }
+        "Secret" => token::fill_secret(world, target, before, object)?,
         _ => {}
     }
+    warnings.extend(enforced::mark(world, &target.kind, before, object));
     Ok(None)
 }
 

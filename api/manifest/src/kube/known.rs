@@ -51,6 +51,8 @@ pub struct ClusterContext {
     /// For each Service that may have backends although it selects no template: the name of a service without tasks,
     /// which then holds its published ports and routes.
     pub holders: BTreeMap<String, String>,
+    /// Whether each stored IngressClass is the gateway's. The default one is also there under the empty name.
+    pub ingress_classes: BTreeMap<String, bool>,
 }
 
 /// What `skep apply` fetches from a manager before it reads manifests.

@@ -110,7 +110,7 @@ impl Objects {
             "Ingress" => {
                 self.expect(&version, "networking.k8s.io/v1", node, problems);
                 let meta = meta::read(metadata, location, true, problems);
-                self.ingresses.extend(super::ingress::read(node, meta, problems));
+                self.ingresses.extend(super::ingress::read(node, meta, &self.known.ingress_classes, problems));
             }
             "HorizontalPodAutoscaler" => {
                 if version != "autoscaling/v1" {

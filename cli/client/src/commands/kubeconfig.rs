@@ -28,8 +28,11 @@ pub struct KubeconfigFlags {
     /// Name of the user, part of the token's name [default: yours]
     #[arg(long)]
     user: Option<String>,
+    /// Limit it to this namespace, through a new service account there
+    #[arg(long, short)]
+    namespace: Option<String>,
     /// Turn the Kubernetes API off instead, on all managers; what it made stays
-    #[arg(long, conflicts_with_all = ["role", "ttl", "user"])]
+    #[arg(long, conflicts_with_all = ["role", "ttl", "user", "namespace"])]
     off: bool,
 }
 
@@ -43,9 +46,21 @@ pub async fn run(flags: KubeconfigFlags, client: &Client) -> anyhow::Result<()> 
     let ttl = parse_typed_duration(&flags.ttl).with_context(|| format!("--ttl {}: write 90m or 24h", flags.ttl))?;
     ensure!(ttl.as_secs() >= 60, "--ttl {}: a minute at least", flags.ttl);
     let user = flags.user.unwrap_or_else(user);
-    let request = AccessRequest { role: flags.role, user: user.clone(), ttl: ttl.as_secs() };
+    let request =
+        AccessRequest { role: flags.role, user: user.clone(), ttl: ttl.as_secs(), namespace: flags.namespace };
     let answer = client.post("/skep/kubeconfig", &request).await?;
     let access: Access = serde_json::from_slice(&answer).context("the daemon's answer has an unexpected form")?;
+    ensure!(
+        access.namespace == request.namespace,
+        "--namespace needs a later release on this manager; remove the token that it has made: skep token rm {}",
+        access.name
+    );
+    if let Some(namespace) = &access.namespace {
+        eprintln!("To end this access: kubectl delete serviceaccount {} -n {namespace}", access.name);
+    }
+    if let Some(warning) = &access.warning {
+        eprintln!("warning: {warning}");
+    }
     print!("{}", text(&access, &user));
     Ok(())
 }
@@ -57,7 +72,11 @@ fn text(access: &Access, user: &str) -> String {
         json!({"name": name, "cluster": {"server": server, "tls-server-name": access.server_name,
             "certificate-authority-data": encode(&access.roots)}})
     };
-    let context = |(name, _): &(String, String)| json!({"name": name, "context": {"cluster": name, "user": user}});
+    let context = |(name, _): &(String, String)| {
+        let mut context = json!({"cluster": name, "user": user});
+        access.namespace.iter().for_each(|namespace| context["namespace"] = json!(namespace));
+        json!({"name": name, "context": context})
+    };
     let file = json!({
         "apiVersion": "v1", "kind": "Config",
         "clusters": access.servers.iter().map(cluster).collect::<Vec<Value>>(),
@@ -76,6 +95,8 @@ mod tests {
     fn each_manager_has_a_context() {
         let servers = ["m1", "m2"].map(|name| (name.to_owned(), format!("https://{name}:6443")));
         let access = Access {
+            namespace: None,
+            warning: None,
             name: "n".into(),
             token: "t".into(),
             roots: "r".into(),

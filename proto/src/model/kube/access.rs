@@ -12,6 +12,9 @@ pub struct AccessRequest {
     pub user: String,
     /// Validity in seconds.
     pub ttl: u64,
+    /// The only namespace that the user may use.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,4 +28,10 @@ pub struct Access {
     /// `https://ADDRESS:PORT` of managers by name, this one first.
     pub servers: Vec<(String, String)>,
     pub server_name: String,
+    /// The one to which the token is limited; `name` is then that of its service account. Earlier releases ignore the
+    /// request for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }

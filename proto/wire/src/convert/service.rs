@@ -36,7 +36,7 @@ record!(PreDeployRun { step, task, has_failed });
 record!(PreDeployStep { command, args, image, user, dir, env, privileged });
 record!(Canary { stable, began, step, since });
 record!(Decision { at, text });
-record!(ScheduledRuns { decided_at, last_at, iteration });
+record!(ScheduledRuns { decided_at, last_at, iteration, succeeded_at });
 record!(ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage });
 record!(ServiceStorage { volumes, anonymous, beside, nodes, home, relative });
 record!(RelativeMount { target, path, import });

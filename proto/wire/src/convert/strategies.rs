@@ -222,7 +222,7 @@ structs! {
     RecordSettings { ttl_seconds, private_addresses }
     FloatingAddress { address, command }
     DnsSettings { provider, secret, zones, wait_seconds, all_hosts }
-    ScheduledRuns { decided_at, last_at, iteration }
+    ScheduledRuns { decided_at, last_at, iteration, succeeded_at }
     ServiceSpec { annotations, task, mode, update, rollback, endpoint, order, storage }
     ServiceStorage { volumes, anonymous, beside, nodes, home, relative }
     RelativeMount { target, path, import }

@@ -1,23 +1,64 @@
-//! `/openapi/v2`, for kubectl before 1.27 and for Helm. It has the paths of all kinds, and the schemas of custom ones:
-//! clients leave the validation of the others to the server.
+//! `/openapi/v2`, for kubectl, Helm and the provider of OpenTofu and Terraform.
 //!
 //! They ask for it as protobuf (gnostic, `OpenAPIv2.proto`), of which only the fields that they read are written.
+
+use std::sync::LazyLock;
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::{Map, Value, json};
 
-use super::{SCHEMAS, add, complete_resource, identity, name_of, path_of, written};
+use super::{SCHEMAS, add, complete_resource, identity, name_of, path_of, public_name, written};
 use crate::kinds::{KINDS, Kind};
-use crate::schema::METADATA;
 use crate::view::World;
 
 pub const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
+const STRATEGY: &str = "x-kubernetes-patch-strategy";
 const IDENTITY: &str = "x-kubernetes-group-version-kind";
 
+/// The fields with further strategies than `fields.txt` has. kubectl computes its patches from them.
+const STRATEGIES: [(&str, &str, &str); 4] = [
+    ("apps/v1.DeploymentSpec", "strategy", "retainKeys"),
+    ("policy/v1.PodDisruptionBudgetSpec", "selector", "replace"),
+    ("v1.PodSpec", "resourceClaims", "merge,retainKeys"),
+    ("v1.PodSpec", "volumes", "merge,retainKeys"),
+];
+
 pub fn document(world: &World, custom: &[Kind]) -> Value {
+    let mut document = without_builtin(world, custom);
+    builtin().into_iter().for_each(|(name, schema)| document["definitions"][name] = schema);
+    document
+}
+
+/// kubectl fetches it for each apply. Protobuf merges messages that follow each other.
+pub fn protobuf(world: &World, custom: &[Kind]) -> Vec<u8> {
+    static BUILTIN: LazyLock<Vec<u8>> = LazyLock::new(|| field(9, &named(1, &builtin().into(), schema)));
+    [&encode(&without_builtin(world, custom))[..], &BUILTIN].concat()
+}
+
+fn builtin() -> Map<String, Value> {
+    let mut all = Map::new();
+    for kind in KINDS {
+        add(kind.schema(), &mut all);
+        all.entry(name_of(kind)).and_modify(|schema| complete_resource(kind, schema));
+    }
+    all.values_mut().for_each(downgrade);
+    for (name, message) in &*crate::schema::MESSAGES {
+        let Some(schema) = all.get_mut(&public_name(name)) else { continue };
+        for (field, keys) in message.marks.iter().filter_map(|(field, marks)| Some((field, marks.patch_keys.as_ref()?)))
+        {
+            schema["properties"][field][STRATEGY] = json!("merge");
+            keys.iter().for_each(|key| schema["properties"][field]["x-kubernetes-patch-merge-key"] = json!(key));
+        }
+        for (_, field, strategy) in STRATEGIES.iter().filter(|(of, ..)| of == name) {
+            schema["properties"][field][STRATEGY] = json!(strategy);
+        }
+    }
+    all
+}
+
+fn without_builtin(world: &World, custom: &[Kind]) -> Value {
     let mut definitions = Map::new();
     for kind in custom {
-        add(METADATA, &mut definitions);
         let mut schema = written(world, kind);
         if schema["x-kubernetes-preserve-unknown-fields"] == true {
             schema = json!({"type": "object", IDENTITY: [identity(kind)]});
@@ -75,7 +116,7 @@ fn downgrade(schema: &mut Value) {
     }
 }
 
-pub fn encode(document: &Value) -> Vec<u8> {
+fn encode(document: &Value) -> Vec<u8> {
     let parameter = |one: &Value| {
         let query = [text(2, &one["in"]), text(4, &one["name"]), text(6, &one["type"])].concat();
         field(8, &field(1, &field(2, &field(3, &query))))

@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::labels::ENFORCED_ANNOTATION;
 use skep_proto::model::route::RouteAddress;
 use skep_proto::settings::foreign_guards;
 
@@ -50,24 +51,33 @@ struct Rule {
     redirects: Option<(usize, String)>,
 }
 
-/// Whether the gateway serves an Ingress of this class.
-pub fn is_served_class(class: &str) -> bool {
-    CLASSES.contains(&class)
+/// Whether the gateway serves an Ingress of this class. A `stored` IngressClass decides.
+pub fn is_served_class(class: &str, stored: &BTreeMap<String, bool>) -> bool {
+    stored.get(class).copied().unwrap_or(CLASSES.contains(&class))
 }
 
 /// `None` for one that is for another controller, unless it has a guard: its paths must not fall to an open route.
-pub fn read(node: &Node, meta: Meta, problems: &mut Problems) -> Option<Ingress> {
+pub fn read(node: &Node, mut meta: Meta, classes: &BTreeMap<String, bool>, problems: &mut Problems) -> Option<Ingress> {
     let Some(spec) = node.get("spec") else {
         problems.add(meta.location, "the Ingress has no spec");
         return None;
     };
+    let was_foreign = meta.annotations.remove(ENFORCED_ANNOTATION).is_some();
     let class = spec.get("ingressClassName").and_then(|class| class.as_text());
     let class = class.or(meta.annotations.get("kubernetes.io/ingress.class").map(String::as_str)).unwrap_or_default();
-    if is_served_class(class) {
-        return Some(read_spec(spec, meta, problems));
+    if is_served_class(class, classes) {
+        let mut ingress = read_spec(spec, meta, problems);
+        // Its own controller has enforced the guard, until that class was deleted.
+        if was_foreign && !ingress.options.ignored_guard.is_empty() {
+            ingress.fault = Some(std::mem::take(&mut ingress.options.ignored_guard));
+        }
+        return Some(ingress);
     }
-    let fault = format!("its class {class} is not skep, nginx or traefik");
-    problems.warn(meta.location, format!("the Ingress has no effect: {fault}"));
+    let mut fault = "its class belongs to another controller".to_owned();
+    if !classes.contains_key(class) {
+        fault = format!("its class {class} is not skep, nginx or traefik");
+        problems.warn(meta.location, format!("the Ingress has no effect: {fault}"));
+    }
     let has_foreign_guard = meta.annotations.keys().any(|key| foreign_guards::is_annotation(key));
     let mut ingress = read_spec(spec, meta, &mut Problems::new());
     ingress.options.ignored_guard.clear();

@@ -1,0 +1,55 @@
+//! Access to one namespace: a service account with a binding there.
+
+use serde_json::{Value, json};
+use skep_backend::stacks::Draft;
+use skep_backend::{ControlError, ControlPlane};
+use skep_proto::model::kube::pod_security::Policy;
+use skep_proto::model::kube::token::{Claims, ISSUER, user};
+use skep_proto::model::role::Role;
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Document, Labels, Timestamp};
+
+use crate::kinds::known;
+use crate::rbac::{ENFORCED, GROUP};
+use crate::token;
+use crate::view::{World, meta};
+
+/// Returns the token, and a warning.
+pub async fn create(
+    control: &dyn ControlPlane,
+    (namespace, name): (&str, &str),
+    role: Role,
+    expires: Timestamp,
+) -> Result<(String, Option<String>), ControlError> {
+    let (world, invalid) = (World(control.current_state().await?), |text| Err(ControlError::InvalidArgument(text)));
+    let cluster_role = match role {
+        Role::Admin => "admin",
+        Role::Viewer => "view",
+        Role::Operator => return invalid("the roles for one namespace are admin and viewer".to_owned()),
+    };
+    if !world.has_namespace(namespace) || world.is_ending(namespace) {
+        return invalid(format!("there is no namespace {namespace:?}: create it with kubectl first"));
+    }
+    let put = |kind: &str, mut object: Value| {
+        let kind = known(kind);
+        let identity = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": name, "namespace": namespace}});
+        crate::patch::merge(&mut object, &identity);
+        let path = Document::path(&kind.resource(), namespace, name);
+        control.put_document(Draft::new(None, path, SecretData(object.to_string().into())).into_document())
+    };
+    let uid = meta::uid(put("ServiceAccount", json!({})).await?.id.0);
+    let owner = json!({"apiVersion": "v1", "kind": "ServiceAccount", "name": name, "uid": uid});
+    let binding = json!({"metadata": {"ownerReferences": [owner], "annotations": {ENFORCED: "true"}},
+        "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": namespace}],
+        "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": cluster_role}});
+    put("RoleBinding", binding).await?;
+    let (iat, exp) = (world.0.now().0 / 1000, expires.0 / 1000);
+    let claims =
+        Claims { iss: ISSUER.into(), sub: user(namespace, name), aud: vec![ISSUER.into()], iat, exp, jti: uid };
+    let level = world.document(known("Namespace"), "", namespace).map(|record| Policy::of_document(&record).enforce);
+    let is_open = role == Role::Admin && level.is_none_or(|level| level == Policy::of_labels(&Labels::new()).enforce);
+    let warning = format!(
+        "its pods can mount any file of a node: kubectl label namespace {namespace} pod-security.kubernetes.io/enforce=baseline"
+    );
+    Ok((token::sign(&world, &claims)?, is_open.then_some(warning)))
+}
