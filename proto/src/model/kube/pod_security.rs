@@ -1,6 +1,8 @@
 //! The Pod Security Standards, as the labels `pod-security.kubernetes.io/…` of a namespace ask for them. The checks are
 //! those of the latest version, whatever `…-version` says.
 
+mod checks;
+
 use serde_json::Value;
 
 use crate::labels::{NETWORKS_ANNOTATION, SPEC_ANNOTATION};
@@ -16,8 +18,6 @@ const SYSCTLS: &str = "kernel.shm_rmid_forced net.ipv4.ip_local_port_range net.i
                        net.ipv4.tcp_syncookies net.ipv4.ping_group_range net.ipv4.ip_local_reserved_ports \
                        net.ipv4.tcp_keepalive_time net.ipv4.tcp_fin_timeout net.ipv4.tcp_keepalive_intvl \
                        net.ipv4.tcp_keepalive_probes net.ipv4.tcp_rmem net.ipv4.tcp_wmem";
-const SELINUX_TYPES: &str = "container_t container_init_t container_kvm_t container_engine_t";
-const VOLUMES: &str = "name configMap csi downwardAPI emptyDir ephemeral image persistentVolumeClaim projected secret";
 
 /// One of [`LEVELS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Policy {
 impl Level {
     /// What a workload's manifest violates, in Kubernetes' words.
     pub fn judge(self, workload: &Value) -> Option<String> {
-        self.describe(&violations(workload, self.0))
+        self.describe(&checks::violations(workload, self.0))
     }
 
     /// The same for what a service without a manifest adds to `before`. The further checks of `restricted` ask for
@@ -111,85 +111,6 @@ fn judged(object: &Value) -> (&Value, [&Value; 2]) {
     let template = TEMPLATES.iter().find_map(|at| object.pointer(at));
     let annotations = [SPEC_ANNOTATION, NETWORKS_ANNOTATION].map(|key| &object["metadata"]["annotations"][key]);
     (&template.unwrap_or(object)["spec"], annotations)
-}
-
-/// By the names of Kubernetes' checks.
-fn violations(object: &Value, level: &str) -> Vec<&'static str> {
-    let checks = match level {
-        "privileged" => Vec::new(),
-        "baseline" => baseline(object).to_vec(),
-        _ => [&baseline(object)[..], &restricted(judged(object).0)].concat(),
-    };
-    checks.into_iter().filter_map(|(is_violated, name)| is_violated.then_some(name)).collect()
-}
-
-fn baseline(object: &Value) -> [(bool, &'static str); 11] {
-    let (pod, annotations) = judged(object);
-    let any = |is_bad: &dyn Fn(&Value) -> bool| contexts(pod).chain([&pod["securityContext"]]).any(is_bad);
-    let is_set = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
-    let has_label = |options: &Value| {
-        let has_type = is_set(&options["type"]) && !is_in(SELINUX_TYPES, &options["type"]);
-        has_type || is_set(&options["user"]) || is_set(&options["role"])
-    };
-    let mut ports = containers(pod).flat_map(|container| items(&container["ports"]));
-    let is_unconfined = any(&|one| one["appArmorProfile"]["type"] == "Unconfined");
-    [
-        (annotations.iter().any(|value| !value.is_null()), "annotations that change the service"),
-        (["hostNetwork", "hostPID", "hostIPC"].iter().any(|key| pod[key] == true), "host namespaces"),
-        (any(&|one| one["privileged"] == true), "privileged"),
-        (adds_other(pod, CAPABILITIES), "non-default capabilities"),
-        (items(&pod["volumes"]).any(|volume| !volume["hostPath"].is_null()), "hostPath volumes"),
-        (ports.any(|port| port["hostPort"].as_i64().is_some_and(|number| number != 0)), "hostPort"),
-        (is_unconfined || profile_annotations(object).any(|one| one == "unconfined"), "forbidden AppArmor profile"),
-        (any(&|one| has_label(&one["seLinuxOptions"])), "seLinuxOptions"),
-        (any(&|one| one["procMount"] == "Unmasked"), "procMount"),
-        (any(&|one| one["seccompProfile"]["type"] == "Unconfined"), "seccompProfile"),
-        (items(&pod["securityContext"]["sysctls"]).any(|one| !is_in(SYSCTLS, &one["name"])), "forbidden sysctls"),
-    ]
-}
-
-fn restricted(pod: &Value) -> [(bool, &'static str); 6] {
-    let shared = &pod["securityContext"];
-    let inherited =
-        |pointer: &'static str| contexts(pod).map(move |own| own.pointer(pointer).or(shared.pointer(pointer)));
-    let mut kinds = items(&pod["volumes"]).filter_map(Value::as_object).flat_map(|volume| volume.keys());
-    let keeps_some = contexts(pod).any(|own| !items(&own["capabilities"]["drop"]).any(|name| name == "ALL"));
-    let may_be_root = inherited("/runAsNonRoot").any(|flag| flag.is_none_or(|flag| flag != true));
-    [
-        (kinds.any(|key| !VOLUMES.split(' ').any(|known| known == key)), "restricted volume types"),
-        (contexts(pod).any(|own| own["allowPrivilegeEscalation"] != false), "allowPrivilegeEscalation != false"),
-        (keeps_some || adds_other(pod, "NET_BIND_SERVICE"), "unrestricted capabilities"),
-        (may_be_root || shared["runAsNonRoot"] == false, "runAsNonRoot != true"),
-        (contexts(pod).chain([shared]).any(|one| one["runAsUser"] == 0), "runAsUser=0"),
-        (inherited("/seccompProfile/type").any(|kind| kind.is_none()), "seccompProfile is not set"),
-    ]
-}
-
-fn adds_other(pod: &Value, allowed: &str) -> bool {
-    contexts(pod).flat_map(|own| items(&own["capabilities"]["add"])).any(|name| !is_in(allowed, name))
-}
-
-/// The older way to choose an AppArmor profile.
-fn profile_annotations(object: &Value) -> impl Iterator<Item = &Value> {
-    let all = TEMPLATES.into_iter().chain([""]);
-    let annotations = all.filter_map(|at| object.pointer(at)?["metadata"]["annotations"].as_object()).flatten();
-    annotations.filter(|(key, _)| key.starts_with("container.apparmor.security.beta.")).map(|(_, value)| value)
-}
-
-fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
-    ["containers", "initContainers", "ephemeralContainers"].into_iter().flat_map(|key| items(&pod[key]))
-}
-
-fn contexts(pod: &Value) -> impl Iterator<Item = &Value> {
-    containers(pod).map(|container| &container["securityContext"])
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn is_in(words: &str, value: &Value) -> bool {
-    words.split(' ').any(|word| value == word)
 }
 
 #[cfg(test)]
