@@ -27,11 +27,14 @@ use crate::token::{self, Binding};
 use crate::view::node::VERSION;
 use crate::view::{Key, World};
 use crate::watch::{self, Feeds, History, Shared, computed};
+use crate::webhook::admission::{Attempt, Requester, Review};
+use crate::webhook::config::Operation;
+use crate::webhook::conversion;
 use crate::write::{self, Answer};
 use crate::{access, autoscale_v1, discovery, metrics, proxy, review, stream, table};
 
 /// Maximum number of warnings in an answer, for the object and for parameters.
-const MAX_WARNINGS: usize = 20;
+pub const MAX_WARNINGS: usize = 20;
 
 /// Marks the response to a client with a valid token.
 #[derive(Clone, Copy)]
@@ -240,22 +243,29 @@ impl Api {
     ) -> Result<Response<Body>, Refusal> {
         let backend = self.backend.by(&call.user.name);
         let control = backend.control()?;
+        if matches!(target.sub.as_str(), "exec" | "attach" | "portforward" | "proxy") {
+            let (requester, attempt) = (Requester::of(call, false), Attempt::to_connect(call, target));
+            self.permit(target, &requester, attempt).await?;
+        }
         match (verb, target.sub.as_str()) {
             (_, "log" | "exec" | "attach" | "portforward") => {
                 stream::answer(&backend, call, target, credential.clone()).await
             }
             (_, "proxy") => proxy::answer(&backend, call, target, credential.clone()).await,
             (_, "token") => {
-                let token = token::issue(&self.current().await?, target, &call.object().await?, (backend.clock)())?;
+                let (requester, request) = (Requester::of(call, false), call.object().await?);
+                self.permit(target, &requester, Attempt::new(Operation::Create, request.clone(), Value::Null)).await?;
+                let token = token::issue(&self.current().await?, target, &request, (backend.clock)())?;
                 Ok(json_response(StatusCode::CREATED, &token))
             }
             (Verb::Get, "scale") => {
-                let scale = write::get_scale(&World(control.current_state().await?), target)?;
+                let world = self.current().await?;
+                let scale = write::get_scale(&world, &conversion::of_target(&backend, &world, target).await?)?;
                 Ok(json_response(StatusCode::OK, &scale))
             }
             (Verb::Get, _) if call.query.is_true("watch") => {
                 let (history, clock) = (Arc::clone(&self.history), Arc::clone(&self.backend.clock));
-                let shared = Shared { history, feeds: self.feeds.clone(), clock };
+                let shared = Shared { history, feeds: self.feeds.clone(), clock, caller: Arc::new(backend) };
                 let options = WatchOptions::read(&mut call.query, &target.kind)?;
                 review::check_selector(&call.user, &target.kind, &options.selector)?;
                 watch::watch(&*control, shared, target, options, call.form()?).await
@@ -280,6 +290,14 @@ impl Api {
         }
     }
 
+    /// Asks the admission webhooks about a request that stores nothing.
+    async fn permit(&self, target: &Target, requester: &Requester, attempt: Attempt) -> Result<(), Refusal> {
+        match Review::of(&self.backend, &self.current().await?, target, requester)? {
+            Some(review) => review.permit(attempt).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
     async fn read(
         &self,
         control: &dyn ControlPlane,
@@ -287,12 +305,17 @@ impl Api {
         form: Form,
         target: &Target,
     ) -> Result<Response<Body>, Refusal> {
-        let (kind, now) = (&target.kind, (self.backend.clock)());
+        let now = (self.backend.clock)();
         let (state, after) = match after.as_str() {
             "" => (self.state(control, version).await?, None),
             place => self.continued(place)?,
         };
         let world = World(Arc::clone(&state));
+        let narrowed = Target {
+            name: target.name.clone().or(target.namespace.as_ref().and(selector.name().map(str::to_owned))),
+            ..target.clone()
+        };
+        let kind = &conversion::of_target(&self.backend, &world, &narrowed).await?.kind;
         if let Some(name) = &target.name {
             self.history.keep_for(kind, &state);
             let found = world.get(kind, target.namespace(), name);

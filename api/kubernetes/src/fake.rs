@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::Value;
 use skep_backend::stacks::Draft;
@@ -22,6 +23,8 @@ use crate::Collector;
 use crate::kinds::known;
 use crate::planner::{Inputs, Step, plan};
 use crate::view::World;
+use crate::webhook::Caller;
+use crate::webhook::config::ClientConfig;
 
 #[derive(Debug, Clone, Default)]
 pub struct Fake {
@@ -332,5 +335,15 @@ impl ClusterState for Fake {
             .filter(|(path, _)| path.starts_with(prefix))
             .map(|(_, document)| document.clone())
             .collect()
+    }
+}
+
+/// Each webhook is down.
+pub struct Unreachable;
+
+#[async_trait::async_trait]
+impl Caller for Unreachable {
+    async fn post(&self, _: &World, _: &ClientConfig, _: &Value, _: Duration) -> Result<Value, String> {
+        Err("connection refused".into())
     }
 }

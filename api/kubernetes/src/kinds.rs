@@ -100,7 +100,7 @@ impl Kind {
     /// Whether each object is a function of its document alone.
     pub fn is_plain(&self) -> bool {
         matches!(self.class, Class::Kept(_) | Class::Custom)
-            || self.group == crate::rbac::GROUP
+            || matches!(self.group, crate::rbac::GROUP | ADMISSION)
             || matches!(
                 self.kind,
                 "ConfigMap"
@@ -122,7 +122,7 @@ impl Kind {
     /// Every document has a generation, but clients see it only where Kubernetes has one.
     pub fn shows_generation(&self) -> bool {
         matches!(self.class, Class::Workload | Class::Custom)
-            || self.group == "networking.k8s.io"
+            || matches!(self.group, "networking.k8s.io" | ADMISSION)
             || matches!(
                 self.kind,
                 "PodDisruptionBudget" | "PodTemplate" | "EndpointSlice" | "PriorityClass" | DEFINITION
@@ -157,6 +157,10 @@ impl Kind {
 
 pub const DEFINITION: &str = "CustomResourceDefinition";
 
+pub const ADMISSION: &str = "admissionregistration.k8s.io";
+pub const MUTATING: &str = "MutatingWebhookConfiguration";
+pub const VALIDATING: &str = "ValidatingWebhookConfiguration";
+const NO_POLICIES: Class = Class::Kept("skep enforces no admission policy, so use a webhook");
 const NAMESPACED: bool = true;
 const GLOBAL: bool = false;
 
@@ -227,6 +231,28 @@ pub static KINDS: &[Kind] = &[
         &[],
     ),
     row("", "v1", "persistentvolumes", "PersistentVolume", GLOBAL, Class::Stored, &["pv"], &["status"]),
+    row(ADMISSION, "v1", "mutatingwebhookconfigurations", MUTATING, GLOBAL, Class::Stored, &[], &[]),
+    row(
+        ADMISSION,
+        "v1",
+        "validatingadmissionpolicies",
+        "ValidatingAdmissionPolicy",
+        GLOBAL,
+        NO_POLICIES,
+        &[],
+        &["status"],
+    ),
+    row(
+        ADMISSION,
+        "v1",
+        "validatingadmissionpolicybindings",
+        "ValidatingAdmissionPolicyBinding",
+        GLOBAL,
+        NO_POLICIES,
+        &[],
+        &[],
+    ),
+    row(ADMISSION, "v1", "validatingwebhookconfigurations", VALIDATING, GLOBAL, Class::Stored, &[], &[]),
     row(
         "apiextensions.k8s.io",
         "v1",

@@ -39,6 +39,7 @@ mod token;
 mod types;
 mod view;
 mod watch;
+mod webhook;
 mod write;
 
 pub use api::Api;

@@ -9,15 +9,18 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use rand::seq::IndexedRandom;
 use regex::bytes::{Captures, Regex};
+use rustls::pki_types::ServerName;
 use serde_json::Value;
 use skep_backend::BoxDuplex;
 use skep_operations::Backend;
 use skep_operations::access::Credential;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use crate::kinds::known;
 use crate::refusal::Refusal;
 use crate::request::{Call, Target};
+use crate::types::pod::Pod;
 use crate::view::World;
 
 /// Time limit for a connection with its handshakes.
@@ -52,7 +55,11 @@ pub async fn answer(
     let (prefix, request) = forwarded(call, &name, port)?;
     let connect = async {
         let stream = backend.remote.dial(node, container, port).await.map_err(unreachable)?;
-        let stream = if destination.is_https { encrypted(stream).await.map_err(unreachable)? } else { stream };
+        // As in Kubernetes, the pod's certificate is not checked.
+        let stream: BoxDuplex = match destination.is_https {
+            true => Box::new(encrypted(stream, std::net::Ipv4Addr::LOCALHOST.into()).await.map_err(unreachable)?),
+            false => stream,
+        };
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(unreachable)
     };
     let (mut sender, connection) = tokio::time::timeout(CONNECT, connect).await.map_err(unreachable)??;
@@ -93,12 +100,12 @@ fn resolve(world: &World, target: &Target, to: &Destination<'_>) -> Result<(Stri
         world.get(&target.kind, namespace, to.name).ok_or_else(|| Refusal::not_found(&target.kind, to.name))?;
     let number = |value: &Value| value.as_u64().and_then(|number| u16::try_from(number).ok());
     if target.kind.kind == "Pod" {
-        let ports = items(&object["spec"]["containers"]).flat_map(|container| items(&container["ports"]));
-        let declared = Vec::from_iter(ports.filter_map(|port| number(&port["containerPort"])));
+        let pod = Pod::of(&object);
+        let declared = Vec::from_iter(pod.ports().map(|own| own.port));
         let port = if to.port.is_empty() { Ok(declared.first().copied().unwrap_or(80)) } else { to.port.parse() };
         let port = port.map_err(|_| Refusal::bad(format!("{:?} is not a port", to.port)))?;
         // The connection comes from the loopback address, which is the node's own for such a pod.
-        if object["spec"]["hostNetwork"] == true && !declared.contains(&port) {
+        if pod.spec.host_network && !declared.contains(&port) {
             return Err(Refusal::forbidden(format!(
                 "pod {} uses the node's network, and does not declare the port {port}",
                 to.name
@@ -153,8 +160,8 @@ fn forwarded(call: &mut Call, pod: &str, port: u16) -> Result<(String, Request<B
     Ok((prefix.to_owned(), request))
 }
 
-/// As in Kubernetes, the pod's certificate is not checked.
-async fn encrypted(stream: BoxDuplex) -> std::io::Result<BoxDuplex> {
+/// Accepts any certificate of which the server has the key.
+pub async fn encrypted(stream: BoxDuplex, name: ServerName<'static>) -> std::io::Result<TlsStream<BoxDuplex>> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -163,8 +170,7 @@ async fn encrypted(stream: BoxDuplex) -> std::io::Result<BoxDuplex> {
         .dangerous()
         .with_custom_certificate_verifier(skep_identity::tls::any_certificate())
         .with_no_client_auth();
-    let name = std::net::Ipv4Addr::LOCALHOST.into();
-    Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await
 }
 
 /// Makes a redirect, and the links of a page, lead through the proxy too.

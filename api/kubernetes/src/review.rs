@@ -107,12 +107,8 @@ pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: 
             None => {}
         }
     }
-    let info = |account: &Account| json!({"username": account.user(), "groups": account.groups()});
     review["status"] = match (plural, account) {
-        ("selfsubjectreviews", Some(account)) => json!({"userInfo": info(account)}),
-        ("selfsubjectreviews", None) => {
-            json!({"userInfo": {"username": user.name, "groups": [format!("skep:{}", user.role), "system:authenticated".to_owned()]}})
-        }
+        ("selfsubjectreviews", _) => json!({"userInfo": user_info(call)}),
         ("selfsubjectaccessreviews", Some(account)) => json!({"allowed": may(world, account, spec)}),
         ("selfsubjectaccessreviews", None) => {
             let asked = &spec["resourceAttributes"];
@@ -148,6 +144,15 @@ pub fn answer(world: &World, plural: &str, call: &Call, mut review: Value, now: 
         _ => return Err(Refusal::no_path()),
     };
     Ok(review)
+}
+
+pub fn user_info(Call { user, account, .. }: &Call) -> Value {
+    let groups = [format!("skep:{}", user.role), "system:authenticated".to_owned()];
+    account.as_ref().map_or_else(|| json!({"username": user.name, "groups": groups}), info)
+}
+
+fn info(account: &Account) -> Value {
+    json!({"username": account.user(), "groups": account.groups()})
 }
 
 /// Answers the `spec` of an access review.

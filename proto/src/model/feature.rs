@@ -73,6 +73,8 @@ pub enum Feature {
     Backends,
     /// A scheduled job has the time of its last success.
     LastSuccess,
+    /// The Kubernetes API calls admission and conversion webhooks.
+    Webhooks,
 }
 
 impl Feature {
@@ -102,6 +104,7 @@ impl Feature {
             | Self::Rollouts
             | Self::Backends
             | Self::LastSuccess
+            | Self::Webhooks
             | Self::PathProbes => 16,
         }
     }

@@ -34,11 +34,16 @@ pub fn check(world: &World, old: Option<&Value>, object: &Value, causes: &mut Ca
     if !matches!(spec.scope.as_str(), "Namespaced" | "Cluster") {
         causes.unsupported("spec.scope", &json!(spec.scope), [json!("Cluster"), json!("Namespaced")].into_iter());
     }
-    if spec.conversion.strategy != "None" {
-        causes.add(
-            "spec.conversion.strategy",
-            "conversion webhooks are not supported by skep: serve one version, with the strategy None",
-        );
+    match (spec.conversion.strategy.as_str(), &spec.conversion.webhook) {
+        ("None", _) => {}
+        ("Webhook", Some(hook)) => {
+            let versions = ("conversionReviewVersions", &hook.conversion_review_versions[..]);
+            crate::webhook::check::client(world, "spec.conversion.webhook", &hook.client_config, versions, causes);
+        }
+        ("Webhook", None) => causes.required("spec.conversion.webhook"),
+        (other, _) => {
+            causes.unsupported("spec.conversion.strategy", &json!(other), [json!("None"), json!("Webhook")].into_iter())
+        }
     }
     if spec.preserve_unknown_fields {
         causes.add(

@@ -7,6 +7,7 @@ use skep_proto::model::{Document, DocumentId};
 use super::schema::Schema;
 use crate::metadata::Metadata;
 use crate::schema::rules::Causes;
+use crate::webhook::config::ClientConfig;
 
 #[derive(Debug)]
 pub struct Definition {
@@ -17,6 +18,7 @@ pub struct Definition {
     pub names: Names,
     pub is_namespaced: bool,
     pub versions: Vec<ApiVersion>,
+    pub webhook: Option<ConversionWebhook>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -80,6 +82,14 @@ pub struct Spec {
 #[serde(default)]
 pub struct Conversion {
     pub strategy: String,
+    pub webhook: Option<ConversionWebhook>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ConversionWebhook {
+    pub client_config: ClientConfig,
+    pub conversion_review_versions: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -128,7 +138,7 @@ impl Definition {
     /// `None` if the document cannot be read. Its kind is then not served, and its objects stay.
     pub fn of(document: &Document) -> Option<Self> {
         let (object, metadata) = (document.object().ok()?, Metadata::of(document));
-        let Spec { group, names, scope, versions, .. } = Spec::deserialize(&object["spec"]).ok()?;
+        let Spec { group, names, scope, versions, conversion, .. } = Spec::deserialize(&object["spec"]).ok()?;
         let version = |(at, spec): (usize, VersionSpec)| {
             let plain = || format!("{group}/{} {} is deprecated", spec.name, names.kind);
             Some(ApiVersion {
@@ -149,6 +159,7 @@ impl Definition {
         };
         Some(Self {
             id: document.id,
+            webhook: if conversion.strategy == "Webhook" { conversion.webhook } else { None },
             generation: metadata.generation,
             is_terminating: metadata.is_terminating(),
             versions: versions.into_iter().enumerate().map(version).collect::<Option<_>>()?,

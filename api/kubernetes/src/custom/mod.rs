@@ -9,14 +9,15 @@
 //! | `rules.rs` | the same for its rules in CEL |
 //! | `json_path.rs` | the paths of columns |
 //!
-//! An object is stored once, in the storage version of its definition. Versions differ only in their schemas.
+//! An object is stored once, in the storage version of its definition. Versions differ only in their schemas, unless
+//! a [webhook](crate::webhook::conversion) converts them.
 
 pub mod admission;
 pub mod definition;
 mod formats;
 pub mod json_path;
 mod pattern;
-mod rules;
+pub mod rules;
 pub mod schema;
 mod structural;
 
@@ -43,7 +44,11 @@ pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 pub struct CustomKind {
     definition: Arc<Definition>,
     version: usize,
+    converted: Arc<Converted>,
 }
+
+/// Stored objects that a webhook has converted for one request.
+pub type Converted = HashMap<(DocumentId, Version), Value>;
 
 /// The definitions that requests have needed, each read once for each of its versions. `None` for an unreadable one.
 #[derive(Default)]
@@ -72,7 +77,11 @@ impl Definitions {
         });
         let Some(definition) = definition else { return Vec::new() };
         let served = (0..definition.versions.len()).filter(|at| definition.versions[*at].is_served);
-        served.map(|version| CustomKind { definition: Arc::clone(&definition), version }.into()).collect()
+        served
+            .map(|version| {
+                CustomKind { definition: Arc::clone(&definition), version, converted: Arc::default() }.into()
+            })
+            .collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Read> {
@@ -89,6 +98,24 @@ impl CustomKind {
         &self.definition.versions[self.version]
     }
 
+    /// All versions of the kind.
+    pub fn versions(&self) -> impl Iterator<Item = Kind> {
+        (0..self.definition.versions.len())
+            .map(|version| Self { version, ..self.with_converted(Converted::new()) }.into())
+    }
+
+    pub fn has_webhook(&self) -> bool {
+        self.definition.webhook.is_some()
+    }
+
+    pub fn with_converted(&self, objects: Converted) -> Self {
+        Self { converted: Arc::new(objects), ..self.clone() }
+    }
+
+    pub fn converted(&self, document: &Document) -> Option<Value> {
+        self.converted.get(&(document.id, document.meta.version)).cloned()
+    }
+
     /// Removes the fields that the schema does not have.
     pub fn prune(&self, object: &mut Value, empty: Empty) -> Findings {
         let mut findings = Findings::default();
@@ -98,19 +125,25 @@ impl CustomKind {
 
     /// Gives an object this version, with the defaults of the version that it has.
     pub fn complete(&self, object: &mut Value) {
-        let name = object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
-        let own = self.definition.versions.iter().find(|version| Some(version.name.as_str()) == name);
-        own.unwrap_or(self.version()).schema.add_defaults(object);
+        self.add_defaults(object);
         self.convert(self.version(), object);
     }
 
-    /// The object as it is stored.
-    pub fn to_storage(&self, object: &mut Value) {
-        let storage = self.definition.versions.iter().find(|version| version.is_storage);
-        storage.filter(|storage| storage.name != self.version().name).inspect(|storage| self.convert(storage, object));
+    pub fn add_defaults(&self, object: &mut Value) {
+        let name = object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
+        let own = self.definition.versions.iter().find(|version| Some(version.name.as_str()) == name);
+        own.unwrap_or(self.version()).schema.add_defaults(object);
     }
 
-    fn convert(&self, to: &ApiVersion, object: &mut Value) {
+    /// The object as it is stored, unless that is left to a webhook.
+    pub fn to_storage(&self, object: &mut Value) {
+        let storage = self.definition.versions.iter().find(|version| version.is_storage);
+        storage
+            .filter(|storage| storage.name != self.version().name && !self.has_webhook())
+            .inspect(|storage| self.convert(storage, object));
+    }
+
+    pub fn convert(&self, to: &ApiVersion, object: &mut Value) {
         to.schema.prune(object, &Path::Root, Empty::Removed, &mut Findings::default());
         object["apiVersion"] = json!(api_version(&self.definition.group, &to.name));
     }

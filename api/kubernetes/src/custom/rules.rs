@@ -56,8 +56,7 @@ pub fn check(schema: &Schema, object: &Value, old: Option<&Value>, causes: &mut 
         return Vec::new();
     }
     let run = || {
-        let (steps, deadline) = (AtomicU64::new(0), Deadline::after(MAX_TIME));
-        let is_spent = || steps.fetch_add(1, Ordering::Relaxed) > MAX_STEPS || deadline.is_interrupted();
+        let is_spent = budget();
         let mut context = Context::with_env(Arc::clone(&ENV));
         functions::add(&mut context);
         context.set_interrupt(&is_spent);
@@ -85,6 +84,45 @@ pub fn compile(rules: &[Rule]) -> Vec<(usize, &'static str, String)> {
         rules.iter().enumerate().flat_map(of_rule).flatten().collect()
     };
     if rules.is_empty() { Vec::new() } else { on_large_stack(errors).unwrap_or_else(|error| vec![(0, "rule", error)]) }
+}
+
+/// Whether one of a webhook's `matchConditions` can be evaluated.
+pub fn check_condition(text: &str) -> Result<(), String> {
+    on_large_stack(|| match program(text)?.references().has_variable("authorizer") {
+        true => Err("skep has no authorizer: use request.userInfo".to_owned()),
+        false => Ok(()),
+    })?
+}
+
+/// Evaluates them for the request of an `AdmissionReview`. One that is false outweighs the errors of others.
+pub fn conditions_hold(texts: &[&str], request: &Value) -> Result<bool, String> {
+    on_large_stack(|| {
+        let is_spent = budget();
+        let mut context = Context::with_env(Arc::clone(&ENV));
+        functions::add(&mut context);
+        context.set_interrupt(&is_spent);
+        for (name, value) in
+            [("request", request), ("object", &request["object"]), ("oldObject", &request["oldObject"])]
+        {
+            context.add_variable_from_value(name, values::of(None, value));
+        }
+        let mut result = Ok(true);
+        for text in texts {
+            match program(text)?.execute(&context) {
+                Ok(cel::Value::Bool(true)) => {}
+                Ok(cel::Value::Bool(false)) => return Ok(false),
+                Ok(_) => result = Err(format!("{text} is neither true nor false")),
+                Err(error) => result = Err(format!("{text}: {:.200}", error.to_string())),
+            }
+        }
+        result
+    })?
+}
+
+/// Counts a step with each call, and returns whether the budget is spent.
+fn budget() -> impl Fn() -> bool + Send + Sync {
+    let (steps, deadline) = (AtomicU64::new(0), Deadline::after(MAX_TIME));
+    move || steps.fetch_add(1, Ordering::Relaxed) > MAX_STEPS || deadline.is_interrupted()
 }
 
 fn on_large_stack<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, String> {

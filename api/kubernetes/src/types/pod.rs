@@ -29,6 +29,7 @@ pub struct Spec {
     pub node_name: Option<String>,
     pub hostname: Option<String>,
     pub subdomain: String,
+    pub host_network: bool,
     containers: Vec<Container>,
     init_containers: Vec<Container>,
 }

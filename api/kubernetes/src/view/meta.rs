@@ -27,6 +27,9 @@ pub fn shown(kind: &Kind, document: &Document) -> Value {
 
 /// The object as a write of this kind would store it today, in that kind's version.
 pub fn completed(kind: &Kind, document: &Document) -> Value {
+    if let Some(converted) = kind.custom().and_then(|custom| custom.converted(document)) {
+        return converted;
+    }
     let mut object = with_defaults(document, content(document));
     kind.custom().inspect(|custom| custom.complete(&mut object));
     super::event::convert(kind, &mut object);

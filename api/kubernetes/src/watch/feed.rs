@@ -14,6 +14,7 @@ use crate::custom::CustomKind;
 use crate::kinds::Kind;
 use crate::metadata::Metadata;
 use crate::view::World;
+use crate::webhook::{Caller, conversion};
 
 /// Maximum lag of a watcher, in steps. A slower watcher is closed, and its client lists again.
 const QUEUE: usize = 1024;
@@ -49,12 +50,12 @@ pub struct Joined {
 }
 
 impl Feeds {
-    pub fn join(&self, kind: &Kind, control: &dyn ControlPlane) -> Joined {
+    pub fn join(&self, kind: &Kind, control: &dyn ControlPlane, caller: &Arc<dyn Caller>) -> Joined {
         let mut feeds = self.lock();
         let feed = feeds.entry(name(kind)).or_insert_with(|| {
             let followed = control.follow();
             let latest = Arc::clone(&followed.state);
-            skep_io::task::spawn(run(self.clone(), kind.clone(), followed));
+            skep_io::task::spawn(run(self.clone(), kind.clone(), Arc::clone(caller), followed));
             let since = latest.index();
             Feed { steps: broadcast::Sender::new(QUEUE), latest, recent: VecDeque::new(), since }
         });
@@ -138,7 +139,7 @@ fn is_outdated(kind: &Kind, changed: &Changed, state: &dyn ClusterState) -> bool
     is_touched && !state.document_with(definition.id).is_some_and(|stored| is_same(Metadata::of(&stored)))
 }
 
-async fn run(feeds: Feeds, kind: Kind, Followed { mut state, mut changes }: Followed) {
+async fn run(feeds: Feeds, kind: Kind, caller: Arc<dyn Caller>, Followed { mut state, mut changes }: Followed) {
     let kind = &kind;
     use futures_util::StreamExt;
     let mut used_at = Instant::now();
@@ -160,7 +161,11 @@ async fn run(feeds: Feeds, kind: Kind, Followed { mut state, mut changes }: Foll
         let (old, new, by) = (World(state), World(Arc::clone(&change.state)), Arc::clone(&changed));
         state = change.state;
         if is_used || !feeds.publish(kind, &changed, &state, None) {
-            let kind_of_step = kind.clone();
+            // Only logged writes are converted. Otherwise the watchers list again, and get the webhook's error there.
+            if kind.custom().is_some_and(CustomKind::has_webhook) && state.document_changes(old.0.index()).is_none() {
+                break;
+            }
+            let Ok(kind_of_step) = conversion::of_changes(&*caller, &new, kind, old.0.index()).await else { break };
             let compute = move || delta::between(&kind_of_step, &old, &new, Some(&by));
             let Ok(entries) = skep_io::task::spawn_blocking(compute).await else {
                 break;

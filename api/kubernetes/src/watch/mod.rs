@@ -44,6 +44,7 @@ use crate::selector::Selector;
 use crate::table;
 use crate::view::meta::version_of;
 use crate::view::{Key, LEASES, World};
+use crate::webhook::{Caller, conversion};
 use delta::{Entry, Object};
 use feed::{Joined, Step};
 
@@ -61,6 +62,7 @@ pub struct Shared {
     pub history: Arc<History>,
     pub feeds: Feeds,
     pub clock: Clock,
+    pub caller: Arc<dyn Caller>,
 }
 
 /// What a watcher wants to see.
@@ -87,7 +89,7 @@ pub async fn watch(
     target.name.iter().for_each(|name| selector.only(name));
     let watcher =
         Watcher { kind: target.kind.clone(), namespace: target.namespace.clone(), selector, form, bookmarks, shared };
-    let Joined { mut state, mut steps } = watcher.shared.feeds.join(&target.kind, control);
+    let Joined { mut state, mut steps } = watcher.shared.feeds.join(&target.kind, control, &watcher.shared.caller);
     // The feed, or this manager, may be behind what the client has read.
     let deadline = Instant::now() + CATCH_UP;
     while let Some(from) = from.filter(|from| state.index() < *from) {
@@ -125,18 +127,20 @@ impl Watcher {
     /// The existing objects, as events.
     async fn list(self: Arc<Self>, state: &Arc<dyn ClusterState>) -> Result<BoxStream<'static, Bytes>, Refusal> {
         let (watcher, world) = (Arc::clone(&self), World(Arc::clone(state)));
+        let documents = || world.documents(&self.kind, self.namespace.as_deref());
+        let kind = conversion::prepare(&*self.shared.caller, &world, &self.kind, documents).await?;
         if self.kind.is_plain() && self.selector.name().is_none() && self.namespace.as_deref() != Some(LEASES) {
             // One at a time, as the client reads them: many clients may watch many objects.
             let mut documents = world.documents(&self.kind, self.namespace.as_deref());
             documents.sort_by_key(|document| document.meta.version);
             let added = move |document: Arc<Document>| {
-                let object = Some(world.show(&self.kind, &document)).filter(|object| self.selector.matches(object))?;
+                let object = Some(world.show(&kind, &document)).filter(|object| self.selector.matches(object))?;
                 Some(self.event("ADDED", &Object::new(object), None))
             };
             return Ok(stream::iter(documents.into_iter().filter_map(added)).boxed());
         }
         let mut objects =
-            computed(move || world.matching(&watcher.kind, watcher.namespace.as_deref(), &watcher.selector)).await?;
+            computed(move || world.matching(&kind, watcher.namespace.as_deref(), &watcher.selector)).await?;
         objects.sort_by_cached_key(version_of);
         Ok(stream::iter(Vec::from_iter(
             objects.into_iter().map(|object| self.event("ADDED", &Object::new(object), None)),
@@ -147,7 +151,8 @@ impl Watcher {
     /// The events after the version that the client has.
     async fn since(&self, from: u64, now: &Arc<dyn ClusterState>) -> Result<Vec<Bytes>, Refusal> {
         if self.kind.is_plain() {
-            let (kind, world) = (self.kind.clone(), World(Arc::clone(now)));
+            let world = World(Arc::clone(now));
+            let kind = conversion::of_changes(&*self.shared.caller, &world, &self.kind, from.saturating_sub(1)).await?;
             let logged = move || {
                 [from.saturating_sub(1), from].into_iter().find_map(|after| delta::logged(&kind, after, &world))
             };

@@ -6,7 +6,7 @@ use skep_manifest::kube::PROVISIONER;
 use skep_manifest::kube::objects::{Finding, Read};
 
 use crate::custom;
-use crate::kinds::{Class, DEFINITION, Kind};
+use crate::kinds::{Class, DEFINITION, Kind, MUTATING, VALIDATING};
 use crate::metadata::Metadata;
 use crate::names::{is_label, is_subdomain};
 use crate::options::Validation;
@@ -56,6 +56,23 @@ pub fn check_form(
         }
         Validation::Strict | Validation::Warn => Ok(lines),
         Validation::Ignore => Ok(Vec::new()),
+    }
+}
+
+/// Gives an object the form in which a webhook gets it: without unknown keys, and with its defaults. The object of a
+/// subresource with another kind stays as it is.
+pub fn normalise(kind: &Kind, object: &mut Value) -> Result<(), Refusal> {
+    if object["kind"] == kind.name() {
+        check_form(kind, object, Validation::Ignore, Empty::Removed)?;
+        add_defaults(kind, object);
+    }
+    Ok(())
+}
+
+pub fn add_defaults(kind: &Kind, object: &mut Value) {
+    match kind.custom() {
+        Some(custom) => custom.complete(object),
+        None => crate::schema::complete(kind.schema(), object),
     }
 }
 
@@ -166,6 +183,9 @@ pub fn validate(world: &World, kind: &Kind, old: Option<&Value>, object: &Value,
             super::immutable::check(kind, old, object, causes);
         }
         None => check_name(kind, &object["metadata"]["name"], causes),
+    }
+    if matches!(kind.kind, MUTATING | VALIDATING) {
+        crate::webhook::check::configuration(world, object, causes);
     }
     if kind.kind == DEFINITION {
         custom::admission::check(world, old, object, causes);

@@ -23,6 +23,8 @@ pub enum Change {
     Replace(Value),
     /// `PATCH`: the body, and its media type.
     Patch(Value, PatchKind),
+    /// The result of another one, after the mutating webhooks.
+    Mutated(Value),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub fn name_of(target: &Target, change: &Change) -> Result<String, Refusal> {
     if let Some(name) = &target.name {
         return Ok(name.clone());
     }
-    let Change::Create(object) = change else { return Err(Refusal::no_path()) };
+    let (Change::Create(object) | Change::Mutated(object)) = change else { return Err(Refusal::no_path()) };
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default().to_owned();
     let (name, prefix) = (text("name"), text("generateName"));
     if !name.is_empty() || prefix.is_empty() {
@@ -80,7 +82,7 @@ pub fn changed(
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
     let (WriteOptions { manager: _, force, validation, role: _ }, kind) = (options, &target.kind);
-    if *force && !matches!(change, Change::Patch(_, PatchKind::Apply)) {
+    if *force && !matches!(change, Change::Patch(_, PatchKind::Apply) | Change::Mutated(_)) {
         return Err(Refusal::bad("force may not be specified for a request that is no apply"));
     }
     let form = |object: Value, empty: Empty| {
@@ -89,8 +91,10 @@ pub fn changed(
     };
     let (layout, missing) = (Layout::of(kind), || Refusal::not_found(kind, name));
     let (mut object, warnings) = match change {
-        Change::Create(_) if live.is_some() => return Err(Refusal::exists(kind, name)),
-        Change::Create(object) => form(typed(kind, object)?, Empty::Removed)?,
+        Change::Create(_) | Change::Mutated(_) if live.is_some() && target.name.is_none() => {
+            return Err(Refusal::exists(kind, name));
+        }
+        Change::Create(object) | Change::Mutated(object) => form(typed(kind, object)?, Empty::Removed)?,
         Change::Replace(object) => live.ok_or_else(missing).and_then(|_| form(typed(kind, object)?, Empty::Removed))?,
         Change::Patch(_, PatchKind::Apply) if live.is_none() && !target.sub.is_empty() => return Err(missing()),
         Change::Patch(config, PatchKind::Apply) => {

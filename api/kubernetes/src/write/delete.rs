@@ -1,5 +1,7 @@
 //! Deletions and evictions by clients. A stored object takes the path of [`Deletion`]; a workload's pod is replaced.
 
+use std::sync::Arc;
+
 use serde_json::{Map, Value, json};
 use skep_backend::stacks::Step;
 use skep_proto::model::role::Role;
@@ -7,7 +9,7 @@ use skep_proto::model::{Document, TaskState};
 
 use super::claim;
 use super::object::to_document;
-use super::store::{Answer, Decision, Store, Write};
+use super::store::{Answer, Decide, Decision, Store, Write};
 use crate::collector::deletion::Deletion;
 use crate::kinds::{Class, known};
 use crate::options::{DeleteOptions, Propagation};
@@ -22,9 +24,39 @@ use crate::view::builtin::is_builtin;
 use crate::view::meta::{self, time};
 use crate::view::namespace::is_permanent;
 use crate::view::origin::Origin;
+use crate::webhook::admission::Attempt;
+use crate::webhook::config::Operation;
+
+impl Decide for DeleteOptions {
+    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+        let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+        let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
+        if target.sub == "eviction" {
+            let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}});
+            return Ok(Attempt::new(Operation::Create, eviction, Value::Null));
+        }
+        let mut attempt = Attempt::new(Operation::Delete, Value::Null, live);
+        let policy = self.propagation.map(|policy| format!("{policy:?}"));
+        crate::patch::merge(
+            &mut attempt.options,
+            &json!({"propagationPolicy": policy, "gracePeriodSeconds": self.grace_seconds}),
+        );
+        Ok(attempt)
+    }
+
+    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
+        match (mutated, target.sub.as_str()) {
+            (Some(_), _) => {
+                Err(Refusal::new(500, "InternalError", "an admission webhook attempted to modify a deletion"))
+            }
+            (None, "eviction") => evict(world, target, self),
+            (None, _) => decide(world, target, self),
+        }
+    }
+}
 
 /// Removes an object. The answer is the object if it is still terminating, otherwise a `Status`.
-pub fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
+fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let DeleteOptions { grace_seconds, uid, version, propagation, role } = options;
     let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
     let live = world.get(kind, namespace, name).ok_or_else(|| Refusal::not_found(kind, name))?;
@@ -130,7 +162,8 @@ pub async fn all(
         return Err(for_admins());
     }
     let kind = &target.kind;
-    let found = store.current().await?.matching(kind, target.namespace.as_deref(), selector);
+    let world = store.current().await?;
+    let found = world.matching(&store.converted(&world, target).await?.kind, target.namespace.as_deref(), selector);
     let mut warnings = Vec::new();
     for object in &found {
         let text = |key: &str| {
@@ -138,7 +171,7 @@ pub async fn all(
         };
         let (one, options) =
             (Target { namespace: text("namespace"), name: text("name"), ..target.clone() }, options.clone());
-        match store.settle(&one, move |world, one| decide(world, one, &options)).await {
+        match store.settle(&one, Arc::new(options)).await {
             Ok(answer) => warnings = answer.warnings,
             // Removed with another one, or computed.
             Err(refusal) if refusal.code == 404 || (refusal.code == 405 && kind.class != Class::Computed) => {}
@@ -150,7 +183,7 @@ pub async fn all(
 }
 
 /// Stops a pod; its workload gets another one on a node that takes pods. Nothing replaces a bare pod, here as in Kubernetes.
-pub fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
+fn evict(world: &World, target: &Target, options: &DeleteOptions) -> Result<Decision, Refusal> {
     let pod = world.get(&target.kind, target.namespace(), target.name());
     // `kubectl drain` continues where a pod is gone.
     let pod = pod.filter(|pod| !Pod::of(pod).has_ended());

@@ -8,7 +8,6 @@ use skep_proto::command_line::quote;
 use skep_proto::model::{Availability, ClusterVolume, NodeState, Task, TaskState};
 use tokio::time::{Instant, sleep};
 
-use super::delete;
 use super::store::{Answer, Source, Store};
 use crate::options::DeleteOptions;
 use crate::refusal::Refusal;
@@ -26,7 +25,7 @@ pub async fn evict(
     options: DeleteOptions,
 ) -> Result<Answer, Refusal> {
     let task = store.current().await?.pod_task(target.namespace(), target.name()).map(|pod| Task::clone(&pod.task));
-    let mut answer = store.settle(target, move |world, target| delete::evict(world, target, &options)).await?;
+    let mut answer = store.settle(target, Arc::new(options)).await?;
     let Some(task) = task else { return Ok(answer) };
     let (evicted_at, mut deadline) = (cluster.latest().0.now(), Instant::now() + BEGINS_WITHIN);
     loop {

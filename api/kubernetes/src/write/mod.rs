@@ -24,23 +24,27 @@ mod template;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use http::header::USER_AGENT;
 use serde_json::Value;
 use skep_proto::model::role::Role;
 
+pub use admission::normalise;
 pub use change::random_suffix;
 pub use scale::get_scale;
 pub use store::{Answer, Managers};
 
 use crate::options::{DeleteBody, DeleteOptions, WriteOptions};
-use crate::rbac::escalation;
+use crate::rbac::{Account, escalation};
 use crate::refusal::Refusal;
 use crate::request::{Call, Target, Verb};
 use crate::review;
 use crate::view::World;
 use crate::view::hidden::hide;
+use crate::webhook::admission::Attempt;
 use change::{Change, PatchKind};
-use store::{Sink, Source, Store};
+use store::{Decide, Decision, Sink, Source, Store};
 
 /// Answers a request that the user's role allows, and that is no `get`.
 pub async fn answer(
@@ -64,10 +68,10 @@ async fn remove(cluster: &(impl Source + Sink), call: &mut Call, target: &Target
     let body = call.object().await?;
     let body = if is_eviction { DeleteBody::of_eviction(body)? } else { DeleteBody::of_deletion(body)? };
     let (options, dry_run) = DeleteOptions::read(&mut call.query, body, call.user.role)?;
-    let store = Store::new(cluster, dry_run);
+    let store = Store::new(cluster, call, dry_run);
     match (is_eviction, &target.name) {
         (true, _) => eviction::evict(cluster, &store, target, options).await,
-        (false, Some(_)) => store.settle(target, move |world, target| delete::decide(world, target, &options)).await,
+        (false, Some(_)) => store.settle(target, Arc::new(options)).await,
         (false, None) => delete::all(&store, target, &call.query.selector(Some(&target.kind))?, &options).await,
     }
 }
@@ -80,7 +84,7 @@ async fn change(
 ) -> Result<Answer, Refusal> {
     let agent = call.header(USER_AGENT).to_owned();
     let (options, dry_run) = WriteOptions::read(&mut call.query, &agent, call.user.role)?;
-    let store = Store::new(cluster, dry_run);
+    let store = Store::new(cluster, call, dry_run);
     let body: Value = call.body().await?;
     let change = match verb {
         Verb::Patch => Change::Patch(body, PatchKind::read(&target.kind, call.media_type())?),
@@ -88,34 +92,43 @@ async fn change(
         Verb::Create | Verb::Get | Verb::Delete => Change::Create(body),
     };
     match target.sub.as_str() {
-        "status" if !target.kind.stores_status() => store.settle(target, object::computed_status).await,
-        "ephemeralcontainers" => {
-            store.settle(target, move |world, target| guest::decide(world, target, &change, &options)).await
+        "status" if !target.kind.stores_status() => {
+            Ok(object::computed_status(&store.current().await?, target)?.answer)
         }
         "scale" => scale::set(&store, target, change, options).await,
-        _ => {
-            let account = call.account.clone();
-            let decide = move |world: &World, target: &Target| {
-                let decision = object::decide(world, target, &change, &options)?;
-                if let Some(account) = &account {
-                    let object = &decision.answer.object;
-                    let live = world.get(
-                        &target.kind,
-                        target.namespace(),
-                        object["metadata"]["name"].as_str().unwrap_or_default(),
-                    );
-                    // An apply may create.
-                    if live.is_none() {
-                        account.authorize(
-                            world,
-                            &review::of_objects(Verb::Create, target, target.kind.plural(), (false, "")),
-                        )?;
-                    }
-                    escalation::check(world, account, &target.kind, (live.as_ref(), object))?;
-                }
-                Ok(decision)
-            };
-            store.settle(target, decide).await
+        _ => store.settle(target, Arc::new(ObjectWrite { change, options, account: call.account.clone() })).await,
+    }
+}
+
+struct ObjectWrite {
+    change: Change,
+    options: WriteOptions,
+    account: Option<Account>,
+}
+
+impl Decide for ObjectWrite {
+    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+        object::attempt(world, target, &self.change, &self.options)
+    }
+
+    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
+        let mutated = mutated.map(Change::Mutated);
+        let change = mutated.as_ref().unwrap_or(&self.change);
+        if target.sub == "ephemeralcontainers" {
+            return guest::decide(world, target, change, &self.options);
         }
+        let decision = object::decide(world, target, change, &self.options)?;
+        if let Some(account) = &self.account {
+            let object = &decision.answer.object;
+            let live =
+                world.get(&target.kind, target.namespace(), object["metadata"]["name"].as_str().unwrap_or_default());
+            // An apply may create.
+            if live.is_none() {
+                account
+                    .authorize(world, &review::of_objects(Verb::Create, target, target.kind.plural(), (false, "")))?;
+            }
+            escalation::check(world, account, &target.kind, (live.as_ref(), object))?;
+        }
+        Ok(decision)
     }
 }

@@ -20,7 +20,9 @@ use crate::request::Target;
 use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
 use crate::view::{World, event, finished, meta};
-use crate::{custom, schema, token};
+use crate::webhook::admission::Attempt;
+use crate::webhook::config::Operation;
+use crate::{custom, token};
 
 pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Decision, Refusal> {
     let kind = &target.kind;
@@ -29,6 +31,21 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
         DEFINITION if !world.has_life_cycle() => Err(Refusal::needs_upgrade("a CustomResourceDefinition")),
         _ => stored(world, target, change, options),
     }
+}
+
+/// What the mutating webhooks are sent: the object with its defaults, not yet validated.
+pub fn attempt(world: &World, target: &Target, change: &Change, options: &WriteOptions) -> Result<Attempt, Refusal> {
+    let (kind, name) = (&target.kind, name_of(target, change)?);
+    let document = world.document(kind, target.namespace(), &name);
+    // A creation learns only later that its name is taken.
+    let live = target.name.as_ref().and_then(|name| world.get(kind, target.namespace(), name));
+    let (mut object, warnings) = match kind.kind {
+        "Node" => changed(target, &name, live.as_ref(), change, options)?,
+        _ => asked(world, target, &name, (live.as_ref(), document.as_deref()), change, options)?,
+    };
+    admission::add_defaults(kind, &mut object);
+    let operation = if live.is_some() { Operation::Update } else { Operation::Create };
+    Ok(Attempt { warnings, ..Attempt::new(operation, object, live.unwrap_or_default()) })
 }
 
 /// A write to the `…/status` of a kind that stores none.
@@ -100,15 +117,16 @@ fn asked(
     change: &Change,
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Refusal> {
+    let is_mutated = matches!(change, Change::Mutated(_));
     let (mut object, warnings) = match options.role {
-        Role::Admin => changed(target, name, live, change, options)?,
-        Role::Operator | Role::Viewer => operate::changed(world, target, live, change, options)?,
+        Role::Operator | Role::Viewer if !is_mutated => operate::changed(world, target, live, change, options)?,
+        Role::Admin | Role::Operator | Role::Viewer => changed(target, name, live, change, options)?,
     };
     place(world, target, name, live.is_some(), &mut object)?;
     let Some(live) = live else { return Ok((object, warnings)) };
     let record = (target.kind.kind == "Pod").then(|| world.record(target.namespace(), name)).flatten();
     check_version(&target.kind, change, &object, live, document.or(record.as_ref().map(|record| &*record.document)))?;
-    if !matches!(change, Change::Patch(_, PatchKind::Apply)) || options.role < Role::Admin {
+    if !is_mutated && (!matches!(change, Change::Patch(_, PatchKind::Apply)) || options.role < Role::Admin) {
         patch::track(Layout::of(&target.kind), live, &mut object, field_manager(target, options))?;
     }
     Ok((object, warnings))
@@ -144,10 +162,7 @@ fn follow_kind(
 
 /// Adds the defaults, and what the server writes.
 fn complete(world: &World, kind: &Kind, before: Option<&Value>, object: &mut Value) {
-    match kind.custom() {
-        Some(custom) => custom.complete(object),
-        None => schema::complete(kind.schema(), object),
-    }
+    admission::add_defaults(kind, object);
     if kind.kind == DEFINITION {
         custom::admission::set_status(world, object);
     }

@@ -1,11 +1,13 @@
 //! `…/scale` (autoscaling/v1, `Scale`): the number of replicas of any workload that has one.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::change::{Change, PatchKind};
 use super::object;
-use super::store::{Answer, Store};
+use super::store::{Answer, Decide, Decision, Store};
 use crate::custom::definition::{ScalePaths, at};
 use crate::kinds::Kind;
 use crate::options::{WriteOptions, typed};
@@ -13,6 +15,8 @@ use crate::patch;
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::World;
+use crate::webhook::admission::Attempt;
+use crate::webhook::config::Operation;
 
 const REPLICAS: &str = ".spec.replicas";
 
@@ -52,15 +56,32 @@ pub fn get_scale(world: &World, target: &Target) -> Result<Value, Refusal> {
 pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: WriteOptions) -> Result<Answer, Refusal> {
     // The patch of the workload is no apply.
     let options = WriteOptions { force: false, ..options };
-    let decide = move |world: &World, target: &Target| {
-        let mut scale = get_scale(world, target)?;
-        match &change {
-            Change::Create(body) | Change::Replace(body) => scale.clone_from(body),
+    let answer = store.settle(target, Arc::new(Scaling { change, options })).await?;
+    Ok(Answer { object: show(&target.kind, &answer.object), ..answer })
+}
+
+struct Scaling {
+    change: Change,
+    options: WriteOptions,
+}
+
+impl Decide for Scaling {
+    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal> {
+        let old = get_scale(world, target)?;
+        let mut scale = old.clone();
+        match &self.change {
+            Change::Create(body) | Change::Replace(body) | Change::Mutated(body) => scale.clone_from(body),
             Change::Patch(body, PatchKind::Json) => patch::json(&mut scale, body)?,
             Change::Patch(body, PatchKind::Merge | PatchKind::Strategic | PatchKind::Apply) => {
                 patch::merge(&mut scale, body)
             }
         }
+        patch::merge(&mut scale, &json!({"apiVersion": old["apiVersion"], "kind": old["kind"]}));
+        Ok(Attempt::new(Operation::Update, scale, old))
+    }
+
+    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal> {
+        let scale = mutated.unwrap_or(self.attempt(world, target)?.object);
         if let Some(negative) = scale["spec"]["replicas"].as_i64().filter(|replicas| *replicas < 0) {
             let why = format!("Invalid value: {negative}: must be greater than or equal to 0");
             return Err(Refusal::invalid(&target.kind, target.name(), &[("spec.replicas".to_owned(), why)]));
@@ -71,10 +92,8 @@ pub async fn set(store: &Store<'_>, target: &Target, change: Change, options: Wr
         let mut patch =
             path.rsplit('.').filter(|key| !key.is_empty()).fold(json!(spec.replicas), |value, key| json!({key: value}));
         patch["metadata"] = json!({"resourceVersion": resource_version});
-        object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &options)
-    };
-    let answer = store.settle(target, decide).await?;
-    Ok(Answer { object: show(&target.kind, &answer.object), ..answer })
+        object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &self.options)
+    }
 }
 
 fn paths(kind: &Kind) -> Option<&ScalePaths> {

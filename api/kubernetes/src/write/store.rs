@@ -16,14 +16,19 @@ use skep_operations::Backend;
 use skep_proto::model::{Document, DocumentId, NodeId, NodeSpec, ServiceId, ServiceSpec, TaskId, Version};
 use tokio::time::{Instant, sleep};
 
-use crate::kinds;
+use super::object::to_document;
+use crate::api::MAX_WARNINGS;
+use crate::custom::CustomKind;
+use crate::kinds::{self, Kind};
 use crate::options::DryRun;
 use crate::planner::missing_revision;
 use crate::refusal::Refusal;
-use crate::request::Target;
+use crate::request::{Call, Target};
 use crate::view::origin::Origin;
 use crate::view::{World, meta};
 use crate::watch::computed;
+use crate::webhook::admission::{Attempt, Requester, Review};
+use crate::webhook::{Caller, conversion};
 
 /// Maximum attempts on conflict.
 const TRIES: usize = 20;
@@ -48,6 +53,7 @@ pub trait Source: Send + Sync {
     async fn current(&self) -> Result<World, ControlError>;
     /// With the changes that were made through this manager.
     fn latest(&self) -> World;
+    fn caller(&self) -> &dyn Caller;
 }
 
 #[async_trait]
@@ -81,48 +87,102 @@ impl Decision {
     }
 }
 
+/// A request as pure functions of the state. Webhooks are called between them.
+pub trait Decide: Send + Sync + 'static {
+    /// What webhooks are asked about.
+    fn attempt(&self, world: &World, target: &Target) -> Result<Attempt, Refusal>;
+    /// `mutated` is the object of the attempt, if a webhook has changed it.
+    fn decide(&self, world: &World, target: &Target, mutated: Option<Value>) -> Result<Decision, Refusal>;
+}
+
 pub struct Store<'a> {
     source: &'a dyn Source,
     sink: Option<&'a dyn Sink>,
+    requester: Requester,
 }
 
 impl<'a> Store<'a> {
-    pub fn new(cluster: &'a (impl Source + Sink), dry_run: DryRun) -> Self {
-        Self { source: cluster, sink: (!dry_run.is_on()).then_some(cluster) }
+    pub fn new(cluster: &'a (impl Source + Sink), call: &Call, dry_run: DryRun) -> Self {
+        Self {
+            source: cluster,
+            sink: (!dry_run.is_on()).then_some(cluster),
+            requester: Requester::of(call, dry_run.is_on()),
+        }
     }
 
     pub async fn current(&self) -> Result<World, Refusal> {
         Ok(self.source.current().await?)
     }
 
+    /// The target, with its objects in its version.
+    pub async fn converted(&self, world: &World, target: &Target) -> Result<Target, Refusal> {
+        conversion::of_target(self.source.caller(), world, target).await
+    }
+
     /// Decides on the current state and writes. Retries when another client has changed the object.
-    pub async fn settle(
-        &self,
-        target: &Target,
-        decide: impl Fn(&World, &Target) -> Result<Decision, Refusal> + Send + Sync + 'static,
-    ) -> Result<Answer, Refusal> {
-        let decide = Arc::new(decide);
+    pub async fn settle(&self, target: &Target, request: Arc<dyn Decide>) -> Result<Answer, Refusal> {
         'tries: for _ in 0..TRIES {
-            let (world, decide, of) = (self.current().await?, Arc::clone(&decide), target.clone());
-            let Decision { writes, mut answer, reread } = computed(move || decide(&world, &of)).await??;
+            let world = self.current().await?;
+            let Decision { writes, mut answer, reread } = self.decide(&world, target, Arc::clone(&request)).await?;
             let Some(sink) = self.sink.filter(|_| !writes.is_empty()) else { return Ok(answer) };
             for write in writes {
                 let removes = matches!(write, Write::RemoveDocument(..));
-                match sink.write(write).await {
+                match sink.write(self.in_storage_version(&world, &target.kind, write).await?).await {
                     Ok(()) => {}
                     Err(ControlError::NotFound { .. }) if removes => {}
                     Err(ControlError::OutOfSequence | ControlError::NameConflict(_)) => continue 'tries,
                     Err(error) => return Err(error.into()),
                 }
             }
-            if let Some(object) =
-                reread.and_then(|name| self.source.latest().get(&target.kind, target.namespace(), &name))
-            {
-                answer.object = object;
+            if reread.is_some() {
+                let world = self.source.latest();
+                let stored = self.converted(&world, &Target { name: reread, ..target.clone() }).await?;
+                answer.object = world.get(&stored.kind, stored.namespace(), stored.name()).unwrap_or(answer.object);
             }
             return Ok(answer);
         }
         Err(Refusal::conflict(&target.kind, target.name()))
+    }
+
+    async fn decide(&self, world: &World, target: &Target, request: Arc<dyn Decide>) -> Result<Decision, Refusal> {
+        let target = if target.name.is_some() { self.converted(world, target).await? } else { target.clone() };
+        let inputs = || (Arc::clone(&request), world.clone(), target.clone());
+        let decide = |mutated| {
+            let (request, world, target) = inputs();
+            computed(move || request.decide(&world, &target, mutated))
+        };
+        let Some(review) = Review::of(self.source.caller(), world, &target, &self.requester)? else {
+            return decide(None).await?;
+        };
+        let (request, world, of) = inputs();
+        let mut attempt = computed(move || request.attempt(&world, &of)).await??;
+        // A creation must keep the name that was generated for its attempt.
+        let is_fixed = review.mutate(&mut attempt).await? || target.name.is_none();
+        let mut decision = decide(is_fixed.then(|| attempt.object.clone())).await??;
+        let Answer { object, warnings, .. } = &mut decision.answer;
+        if object["kind"] == attempt.object["kind"] {
+            attempt.object.clone_from(object);
+        }
+        for warning in review.validate(attempt).await?.into_iter().take(MAX_WARNINGS) {
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
+            }
+        }
+        Ok(decision)
+    }
+
+    async fn in_storage_version(&self, world: &World, kind: &Kind, write: Write) -> Result<Write, Refusal> {
+        let mut versions = Vec::from_iter(
+            kind.custom().filter(|custom| custom.has_webhook()).into_iter().flat_map(CustomKind::versions),
+        );
+        versions.retain(|kind| kind.custom().is_some_and(|custom| custom.version().is_storage));
+        let (Some(storage), Write::Put(document)) = (versions.pop(), &write) else { return Ok(write) };
+        let object = document.object()?;
+        if object["apiVersion"] == storage.api_version() {
+            return Ok(write);
+        }
+        let object = conversion::convert(self.source.caller(), world, &storage, vec![object]).await?.remove(0);
+        to_document(&storage, (document.namespace(), document.name()), Some(document), object).map(Write::Put)
     }
 }
 
@@ -140,6 +200,10 @@ impl Source for Managers {
 
     fn latest(&self) -> World {
         World(self.control.state())
+    }
+
+    fn caller(&self) -> &dyn Caller {
+        &self.backend
     }
 }
 

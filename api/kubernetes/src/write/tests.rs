@@ -6,6 +6,8 @@ mod custom;
 mod deletion;
 mod objects;
 mod pods;
+mod services;
+mod webhooks;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -23,7 +25,7 @@ use skep_proto::model::{Document, Timestamp};
 use super::store::{Sink, Source, Write};
 use super::{Answer, answer};
 use crate::custom::Definitions;
-use crate::fake::Fake;
+use crate::fake::{Fake, Unreachable};
 use crate::kinds::{Class, DEFINITION, KINDS, Kind, known};
 use crate::planner::Step;
 use crate::refusal::Refusal;
@@ -31,6 +33,7 @@ use crate::request::{Call, Target};
 use crate::view::World;
 use crate::view::hidden::hide;
 use crate::view::revision::TEMPLATE_LABEL;
+use crate::webhook::Caller;
 
 const WEB: &str = "/apis/apps/v1/namespaces/shop/deployments/web";
 const MERGE: &str = "PATCH application/merge-patch+json";
@@ -49,6 +52,10 @@ impl Source for Cluster {
 
     fn latest(&self) -> World {
         self.fake.lock().expect("no test panics with it").world()
+    }
+
+    fn caller(&self) -> &dyn Caller {
+        &Unreachable
     }
 }
 

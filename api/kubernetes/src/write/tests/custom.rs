@@ -148,7 +148,7 @@ async fn a_definition_that_cannot_be_served_is_refused() {
         (of(json!({"type": "string", "pattern": "("})), "must be a valid regular expression"),
         (of(json!({"type": "string", "default": 1})), "properties[spec].default"),
         (of(json!({"type": "string", "x-kubernetes-validations": [{"rule": "self =="}]})), "compilation failed"),
-        (changed(json!({"spec": {"conversion": {"strategy": "Webhook"}}})), "conversion webhooks are not supported"),
+        (changed(json!({"spec": {"conversion": {"strategy": "Webhook"}}})), "spec.conversion.webhook: Required value"),
         (changed(json!({"spec": {"names": {"kind": "Service"}}})), "another definition of the group has this name"),
         (
             changed(json!({"metadata": {"name": "others.tokens.skep"}, "spec": {"group": "tokens.skep"}})),

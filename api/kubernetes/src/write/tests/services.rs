@@ -1,0 +1,56 @@
+//! Written backends, and the classes of Ingresses.
+
+use skep_proto::model::route;
+
+use super::*;
+
+const CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
+const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/shop/ingresses";
+
+#[tokio::test]
+async fn no_written_address_leads_to_a_loopback_a_link_or_the_tasks_of_other_networks() {
+    for address in ["127.0.0.2", "::ffff:127.0.0.1", "0.0.0.0", "169.254.1.1", "fe80::1", "100.64.64.2", "0177.0.0.1"] {
+        let endpoints = json!({"metadata": {"name": "db"}, "subsets": [{"addresses": [{"ip": address}]}]});
+        let slice = json!({"metadata": {"name": "db"}, "addressType": "IPv4", "endpoints": [{"addresses": [address]}]});
+        for (uri, object) in [
+            ("/api/v1/namespaces/default/endpoints", endpoints),
+            ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice),
+        ] {
+            assert_eq!(refused(&Fake::default(), "POST", uri, object).await.0, 422, "{address}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_ingress_of_a_deleted_class_is_served_only_if_it_loses_no_guard() {
+    let mut fake = Fake::default();
+    fake.add_pod_network();
+    accepted(&mut fake, "POST", "/api/v1/namespaces", json!({"metadata": {"name": "shop"}})).await;
+    let service = json!({"metadata": {"name": "nas"}, "spec": {"ports": [{"port": 80}]}});
+    accepted(&mut fake, "POST", "/api/v1/namespaces/shop/services", service).await;
+    accepted(
+        &mut fake,
+        "POST",
+        CLASSES,
+        json!({"metadata": {"name": "traefik"}, "spec": {"controller": "traefik.io/ingress-controller"}}),
+    )
+    .await;
+    for (name, annotations) in
+        [("open", json!({})), ("guarded", json!({"traefik.ingress.kubernetes.io/router.middlewares": "login"}))]
+    {
+        let path =
+            json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "nas", "port": {"number": 80}}}});
+        let spec = json!({"ingressClassName": "traefik", "rules": [{"host": format!("{name}.test"), "http": {"paths": [path]}}]});
+        accepted(
+            &mut fake,
+            "POST",
+            INGRESSES,
+            json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}),
+        )
+        .await;
+    }
+    assert!(fake.service("shop_nas_service").is_none());
+    accepted(&mut fake, "DELETE", &format!("{CLASSES}/traefik"), json!({})).await;
+    let routes = route::of(&fake.service("shop_nas_service").unwrap().spec.annotations.labels);
+    assert_eq!(Vec::from_iter(routes.iter().map(route::Route::address)), ["open.test"]);
+}
