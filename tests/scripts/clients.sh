@@ -199,3 +199,13 @@ find_scenario_engine() {
   export DOCKER_TOOLS=$cache/debian/beside-docker
   find_newest_docker_engine && unpack "$DOCKER_TOOLS" tini iptables
 }
+
+# What tests/tests/e2e/kube_tasks/programs.rs runs: OpenTofu with its provider in the folder OPENTOFU, and a tree with
+# Patroni, PostgreSQL and kopf as OPERATORS.
+find_kubernetes_programs() {
+  [ -n "${PATRONI_EXAMPLES:-}" ] || left_out Patroni "set PATRONI_EXAMPLES to the folder kubernetes of Patroni 4's repository" '::patroni_'
+  export OPENTOFU=$cache/conda/opentofu OPERATORS=$cache/debian/operators
+  conda_packages "$OPENTOFU" opentofu=1.11.5 terraform-provider-kubernetes=3.1.0 &&
+    unpack_beyond "$OPERATORS" /dev/null bash dash coreutils sed libc-bin python3 python3-psycopg2 postgresql &&
+    pip_install "$cache/python/operators" --target "$OPERATORS/usr/local" kopf==1.38.0 patroni==4.1.6
+}

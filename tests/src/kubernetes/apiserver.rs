@@ -70,11 +70,17 @@ impl Apiserver {
     /// # Errors
     /// When the controller manager cannot be started.
     pub fn collect_garbage(&mut self) -> anyhow::Result<()> {
-        self.spawn(
-            &self.programs.join("kube-controller-manager"),
-            "--kubeconfig kubeconfig --leader-elect=false --secure-port 0 --kube-api-qps 500 --kube-api-burst 500 \
-             --controllers garbage-collector-controller,namespace-controller",
-        )
+        self.control("garbage-collector-controller,namespace-controller")
+    }
+
+    /// Starts the controllers of a comma-separated list.
+    ///
+    /// # Errors
+    /// When the controller manager cannot be started.
+    pub fn control(&mut self, controllers: &str) -> anyhow::Result<()> {
+        let options =
+            "--kubeconfig kubeconfig --leader-elect=false --secure-port 0 --kube-api-qps 500 --kube-api-burst 500";
+        self.spawn(&self.programs.join("kube-controller-manager"), &format!("{options} --controllers {controllers}"))
     }
 
     pub fn pids(&self) -> Vec<u64> {

@@ -19,7 +19,12 @@ pub struct Picture {
 
 impl Picture {
     pub fn new(kind: &'static Kind, selector: &str, world: &World) -> Self {
-        let shared = Shared { history: Arc::default(), feeds: Feeds::default(), clock: Arc::new(|| Timestamp(0)) };
+        let shared = Shared {
+            history: Arc::default(),
+            feeds: Feeds::default(),
+            caller: Arc::new(crate::fake::Unreachable),
+            clock: Arc::new(|| Timestamp(0)),
+        };
         let selector = Selector::read(None, selector, "").expect("a selector");
         let objects = world.matching(kind, None, &selector);
         let objects = objects.into_iter().map(|object| (key(&object), object)).collect();

@@ -140,7 +140,9 @@ impl<'a> Review<'a> {
                 {
                     continue;
                 }
-                let Some(Consent { response, kind, mut object }) = self.ask(hook, attempt).await? else { continue };
+                let Some(Consent { response, kind, mut object }) = self.ask(hook, attempt, true).await? else {
+                    continue;
+                };
                 let failed = |why| internal(format!("the patch of the admission webhook {:?} fails: {why}", hook.name));
                 if apply_patch(&response.patch, &mut object).map_err(failed)? {
                     attempt.object = self.in_version(&kind, &self.target.kind, &object).await?;
@@ -158,7 +160,7 @@ impl<'a> Review<'a> {
     /// Returns all warnings about the attempt.
     pub async fn validate(&self, attempt: Attempt) -> Result<Vec<String>, Refusal> {
         let consents =
-            try_join_all(Vec::from_iter(self.validating.iter().map(|hook| self.ask(hook, &attempt)))).await?;
+            try_join_all(Vec::from_iter(self.validating.iter().map(|hook| self.ask(hook, &attempt, false)))).await?;
         Ok(attempt
             .warnings
             .into_iter()
@@ -167,7 +169,7 @@ impl<'a> Review<'a> {
     }
 
     /// `None` if the webhook does not match, or has failed and may be ignored.
-    async fn ask(&self, hook: &Webhook, attempt: &Attempt) -> Result<Option<Consent>, Refusal> {
+    async fn ask(&self, hook: &Webhook, attempt: &Attempt, may_patch: bool) -> Result<Option<Consent>, Refusal> {
         let (Some(kind), true) = (hook.version_for(attempt.operation, self.target), self.selects(hook, attempt)) else {
             return Ok(None);
         };
@@ -202,7 +204,7 @@ impl<'a> Review<'a> {
         let mut review = super::review("admission.k8s.io", "AdmissionReview", &hook.admission_review_versions, request);
         let answer =
             self.caller.post(self.world, &hook.client_config, &review, Duration::from_secs(hook.timeout_seconds)).await;
-        match answer.and_then(|answer| Response::read(&review, &answer)) {
+        match answer.and_then(|answer| Response::read(&review, &answer, may_patch)) {
             Ok(response) if response.allowed => {
                 Ok(Some(Consent { response, kind, object: review["request"]["object"].take() }))
             }
@@ -263,10 +265,13 @@ impl<'a> Review<'a> {
 }
 
 impl Response {
-    fn read(review: &Value, answer: &Value) -> Result<Self, String> {
+    fn read(review: &Value, answer: &Value, may_patch: bool) -> Result<Self, String> {
         match super::response::<Self>(review, answer)? {
             Self { patch_type: Some(other), .. } if other != "JSONPatch" => {
                 Err(format!("its patch has the unknown type {other:?}"))
+            }
+            Self { patch, .. } if !may_patch && !patch.is_empty() && review["apiVersion"] == "admission.k8s.io/v1" => {
+                Err("a validating webhook may not return a patch".into())
             }
             response => Ok(response),
         }

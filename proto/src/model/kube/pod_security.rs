@@ -117,6 +117,7 @@ fn judged(object: &Value) -> (&Value, [&Value; 2]) {
 mod tests {
     use serde_json::json;
 
+    use super::checks::violations;
     use super::*;
 
     /// The first pod is the example of "Apply Pod Security Standards at the Namespace Level" in Kubernetes' manual.

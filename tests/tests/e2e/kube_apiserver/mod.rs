@@ -4,8 +4,12 @@
 
 mod objects;
 mod requests;
+mod reviewer;
+mod rollouts;
+mod webhooks;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -24,26 +28,54 @@ const KINDS_IN_A_SEQUENCE: usize = 3;
 #[ignore = "needs root"]
 fn random_requests_have_the_same_results() {
     let lab = Lab::up(1, 0, &[Server::LAB_OPTION]);
-    let mut peer = Apiserver::start(&std::env::temp_dir()).unwrap();
-    let servers = [Server::of_lab(&lab, "m1").unwrap(), peer.server.clone()];
+    let (mut peer, servers) = beside(&lab);
     let kinds = objects::kinds();
-    for server in &servers {
-        eventually("the API answers", || server.connect().map(drop));
-        let mut client = server.connect().unwrap();
-        client
-            .call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", JSON, &objects::definition())
-            .unwrap();
-        eventually("the kind is served", || client.get(&kinds[0].collection("default")).map(drop));
-    }
+    define(&servers, &objects::definition());
     peer.collect_garbage().unwrap();
+    for_seeds(1, |seed| compare(&servers, &kinds, seed));
+}
 
+/// Starts Kubernetes. The lab's server is the first of the two.
+fn beside(lab: &Lab) -> (Apiserver, [Server; 2]) {
+    let peer = Apiserver::start(&std::env::temp_dir()).expect("Kubernetes starts");
+    let servers = [Server::of_lab(lab, "m1").expect("m1 is a manager"), peer.server.clone()];
+    eventually("the API answers", || servers[0].connect().map(drop));
+    (peer, servers)
+}
+
+fn define(servers: &[Server; 2], widgets: &Value) {
+    for server in servers {
+        let mut client = server.connect().expect("the server runs");
+        client
+            .call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", JSON, widgets)
+            .expect("it is valid");
+        eventually("the kind is served", || client.get("/apis/example.com/v1/widgets").map(drop));
+    }
+}
+
+fn for_seeds(threads: usize, compare: impl Fn(u64) -> anyhow::Result<()> + Sync) {
     let seeds = std::env::var("SKEP_SEEDS").unwrap_or("0..20".into());
-    let (first, end) = seeds.split_once("..").expect("SKEP_SEEDS is a range");
-    let failures = Vec::from_iter(
-        (first.parse().unwrap()..end.parse().unwrap())
-            .filter_map(|seed| compare(&servers, &kinds, seed).err().map(|error| format!("seed {seed}: {error:#}"))),
-    );
-    assert!(failures.is_empty(), "{} sequences differ:\n\n{}", failures.len(), failures.join("\n\n"));
+    let range = seeds.split_once("..").and_then(|(first, end)| first.parse().ok().zip(end.parse::<u64>().ok()));
+    let (first, end) = range.expect("SKEP_SEEDS is a range");
+    let (next, failures) = (AtomicU64::new(first), AtomicU64::new(0));
+    let work = || {
+        for seed in std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|seed| *seed < end) {
+            if let Err(error) = compare(seed) {
+                eprintln!("seed {seed}: {error:#}\n");
+                failures.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));
+    assert_eq!(failures.into_inner(), 0, "sequences differ");
+}
+
+/// Connects, and creates a namespace.
+fn enter(server: &Server, namespace: &str) -> anyhow::Result<Client> {
+    let mut client = server.connect()?;
+    let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
+    client.call("POST", "/api/v1/namespaces", JSON, &object)?;
+    Ok(client)
 }
 
 fn compare(servers: &[Server; 2], kinds: &[Kind], seed: u64) -> anyhow::Result<()> {
@@ -97,9 +129,7 @@ struct Side<'a> {
 
 impl<'a> Side<'a> {
     fn new(server: &Server, kinds: &'a [&'a Kind], namespace: &'a str) -> anyhow::Result<Self> {
-        let mut client = server.connect()?;
-        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
-        client.call("POST", "/api/v1/namespaces", JSON, &object)?;
+        let mut client = enter(server, namespace)?;
         let collection = kinds[0].collection(namespace);
         let watch = server.watch(&collection, &client.version_of(&collection)?)?;
         Ok(Self { client, kinds, namespace, watch })

@@ -78,6 +78,11 @@ impl Request {
         request
     }
 
+    /// Makes a deletion one that needs no garbage collector.
+    pub fn without_collector(self) -> Self {
+        if self.method == "DELETE" { Self { body: json!({"propagationPolicy": "Background"}), ..self } } else { self }
+    }
+
     /// Returns the status code with the object, or with the reason of an error; and the error's message.
     pub fn send(&self, client: &mut Client) -> anyhow::Result<(Value, String)> {
         let mut body = self.body.clone();
@@ -109,7 +114,7 @@ pub fn is_wrong_twice(ours: &Value, theirs: &Value) -> bool {
     *ours == json!([409, "AlreadyExists"]) && *theirs == INVALID
 }
 
-fn pick(random: &mut Random, list: &Value) -> Value {
+pub fn pick(random: &mut Random, list: &Value) -> Value {
     random.pick(list.as_array().expect("it is a list")).clone()
 }
 

@@ -1,10 +1,12 @@
 //! The tasks and concepts of Kubernetes' documentation, with stock kubectl. Expected values are the documentation's.
 
 mod access;
+mod backends;
 mod network;
 mod objects;
 mod placement;
 mod pods;
+mod programs;
 mod workloads;
 
 use anyhow::ensure;
@@ -117,6 +119,14 @@ fn workload(kind: &str, name: &str, pod: Value, more: Value) -> Value {
 
 fn service(name: &str, spec: Value) -> Value {
     object("v1", "Service", name, json!({"spec": spec}))
+}
+
+/// From the host `NAME.test` to the Service `NAME`.
+fn ingress(name: &str, port: u16, more: Value) -> Value {
+    let path =
+        json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": port}}}});
+    let rules = json!([{"host": format!("{name}.test"), "http": {"paths": [path]}}]);
+    object("networking.k8s.io/v1", "Ingress", name, merged(json!({"spec": {"rules": rules}}), more))
 }
 
 const IDLE: &str = "exec sleep 600";

@@ -10,11 +10,11 @@ use super::{Cluster, IDLE, object, pod, running, service, workload};
 /// Answers with its host name on port 80, and with `admin` on port 9000.
 const SERVER: &str = "mkdir -p /a /b; hostname >/a/index.html; echo admin >/b/index.html; httpd -p 9000 -h /b; exec httpd -f -p 80 -h /a";
 
-fn get(address: &str) -> String {
+pub fn get(address: &str) -> String {
     format!("timeout 2 wget -qO- http://{address} 2>/dev/null || echo closed")
 }
 
-fn server() -> Value {
+pub fn server() -> Value {
     running(SERVER, json!({"containers": [{"ports": [{"name": "http", "containerPort": 80}]}]}))
 }
 

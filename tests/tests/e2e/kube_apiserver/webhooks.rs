@@ -1,0 +1,140 @@
+//! Random requests under random webhooks. Answers must agree, and each webhook must be asked the same.
+
+use anyhow::{Context, ensure};
+use serde_json::{Value, json};
+use skep_tests::chaos::Random;
+use skep_tests::kubernetes::{Client, JSON, Server};
+use skep_tests::{Lab, eventually};
+
+use super::objects::{self, Kind};
+use super::requests::{Request, comparable, is_wrong_twice, pick};
+use super::reviewer::Reviewer;
+use super::{beside, define, enter, for_seeds, same};
+
+const STEPS: usize = 30;
+const PHASES: [&str; 2] = ["Mutating", "Validating"];
+
+#[test]
+#[ignore = "needs root"]
+fn random_webhooks_have_the_same_effects() {
+    let lab = Lab::up(1, 0, &[Server::LAB_OPTION]);
+    let (_peer, servers) = beside(&lab);
+    let reviewer = Reviewer::start(&lab.gateway()).unwrap();
+    let mut widgets = objects::definition();
+    let mut second = widgets["spec"]["versions"][0].clone();
+    (second["name"], second["storage"]) = ("v2".into(), false.into());
+    widgets["spec"]["versions"].as_array_mut().unwrap().push(second);
+    widgets["spec"]["conversion"] = json!({"strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": reviewer.client_config("convert")}});
+    define(&servers, &widgets);
+    for_seeds(1, |seed| compare(&servers, &reviewer, seed));
+}
+
+fn compare(servers: &[Server; 2], reviewer: &Reviewer, seed: u64) -> anyhow::Result<()> {
+    let (mut random, namespace) = (Random::new(seed), format!("seed-{seed}"));
+    let mut kinds = objects::kinds();
+    kinds[0].version = *random.pick(&["example.com/v1", "example.com/v2"]);
+    let kind = if random.below(3) == 0 { &kinds[0] } else { random.pick(&kinds) };
+    let mut clients = [enter(&servers[0], &namespace)?, enter(&servers[1], &namespace)?];
+    let mut described = String::new();
+    for phase in PHASES {
+        let hooks = Vec::from_iter((0..random.below(4)).map(|number| random_hook(&mut random, phase, number, kind)));
+        described += &format!("{phase}: {}\n", json!(hooks));
+        clients.iter_mut().try_for_each(|client| install(client, reviewer, phase, &namespace, hooks.clone()))?;
+    }
+    reviewer.take();
+    for step in 0..STEPS {
+        let request = Request::random(&mut random, &[kind], &namespace).without_collector();
+        let ((answer, message), asked) = (request.send(&mut clients[0])?, reviews(reviewer));
+        let ((expected, expected_message), expected_asked) = (request.send(&mut clients[1])?, reviews(reviewer));
+        let context =
+            || format!("{described}step {step}, {request:?}\nskep: {message}\nKubernetes: {expected_message}\n");
+        if !is_wrong_twice(&answer, &expected) {
+            same(&answer, &expected).with_context(context)?;
+        }
+        if expected_message.is_empty() {
+            same(&asked, &expected_asked).context("the reviews").with_context(context)?;
+        }
+    }
+    Ok(())
+}
+
+/// Its name is `PHASE.NUMBER.BEHAVIOUR`.
+fn random_hook(random: &mut Random, phase: &str, number: u64, kind: &Kind) -> Value {
+    let behaviours: &[&str] = match (phase, number) {
+        ("Mutating", _) => &["allow", "label", "label", "label", "copy", "copy", "copy", "spoil", "deny", "fail"],
+        // They are asked at once, so that of two refusals either may be reported.
+        (_, 0) => &["allow", "allow", "deny", "deny", "fail", "confuse", "label", "hang"],
+        _ => &["allow"],
+    };
+    let behaviour = *random.pick(behaviours);
+    let mut any = |choices: Value| pick(random, &choices);
+    let mut hook = json!({
+        "name": format!("{}.{number}.{behaviour}", phase.to_lowercase()),
+        "failurePolicy": any(json!(["Fail", "Ignore"])),
+        "matchPolicy": any(json!(["Exact", "Equivalent"])),
+        "objectSelector": any(json!([{}, {}, {"matchLabels": {"tier": "a"}},
+            {"matchExpressions": [{"key": "tier", "operator": "DoesNotExist"}]}])),
+        "matchConditions": any(json!([[], [], [{"name": "one", "expression": "request.name == 'one'"}],
+            [{"name": "fallible", "expression": "object.metadata.labels.tier == 'a'"}]])),
+        "rules": [{"apiGroups": ["*"], "apiVersions": any(json!([["*"], ["v1"], ["v1"], ["v2"]])),
+            "operations": any(json!([["*"], ["CREATE"], ["UPDATE"], ["CREATE", "UPDATE"], ["UPDATE", "DELETE"]])),
+            "resources": any(json!([[kind.plural], [kind.plural], [format!("{}/*", kind.plural)]])),
+            "scope": any(json!(["*", "*", "*", "Namespaced", "Cluster"]))}]});
+    if phase == "Mutating" {
+        hook["reinvocationPolicy"] = any(json!(["Never", "IfNeeded"]));
+    }
+    if behaviour == "hang" {
+        (hook["timeoutSeconds"], hook["rules"][0]["operations"]) = (1.into(), json!(["DELETE"]));
+    }
+    hook
+}
+
+/// Replaces the webhooks of the sequence before. One more shows when they are in force.
+fn install(
+    client: &mut Client,
+    reviewer: &Reviewer,
+    phase: &str,
+    namespace: &str,
+    mut hooks: Vec<Value>,
+) -> anyhow::Result<()> {
+    hooks.push(json!({"name": "in.force.deny", "objectSelector": {"matchLabels": {"phase": phase}},
+        "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["limitranges"]}]}));
+    for hook in &mut hooks {
+        hook["clientConfig"] = reviewer.client_config(&hook["name"].as_str().unwrap_or_default().replace('.', "/"));
+        hook["namespaceSelector"] = json!({"matchLabels": {"kubernetes.io/metadata.name": namespace}});
+        (hook["sideEffects"], hook["admissionReviewVersions"]) = ("None".into(), json!(["v1"]));
+    }
+    let (version, kind) = ("admissionregistration.k8s.io/v1", format!("{phase}WebhookConfiguration"));
+    let collection = format!("/apis/{version}/{kind}s").to_lowercase();
+    client.call("DELETE", &collection, JSON, &Value::Null)?;
+    let configuration =
+        json!({"apiVersion": version, "kind": kind, "metadata": {"name": namespace}, "webhooks": hooks});
+    client.call("POST", &collection, JSON, &configuration)?;
+    let probe =
+        json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "probe", "labels": {"phase": phase}}});
+    eventually("the webhooks are in force", || {
+        let answer =
+            client.ask("POST", &format!("/api/v1/namespaces/{namespace}/limitranges?dryRun=All"), JSON, &probe)?;
+        ensure!(
+            answer.message() == r#"admission webhook "in.force.deny" denied the request: not today"#,
+            answer.message()
+        );
+        Ok(())
+    });
+    Ok(())
+}
+
+/// What each webhook was asked last. Kubernetes may ask with an object from its cache first.
+fn reviews(reviewer: &Reviewer) -> Value {
+    let last = |(path, mut requests): (String, Vec<Value>)| {
+        let mut request = requests.pop().unwrap_or_default();
+        (request["uid"], request["userInfo"]) = (Value::Null, Value::Null);
+        request["options"] = request["options"]["kind"].take();
+        for key in ["object", "oldObject"] {
+            request[key] = json!([request[key]["apiVersion"], comparable(request[key].clone())]);
+        }
+        (path, request)
+    };
+    reviewer.take().into_iter().map(last).collect()
+}
