@@ -6,7 +6,7 @@ use std::io::Write;
 
 use anyhow::{Context, ensure};
 use skep_tests::small_disk::SmallDisk;
-use skep_tests::{Lab, eventually};
+use skep_tests::{Lab, eventually, images};
 
 #[test]
 #[ignore = "needs root"]
@@ -20,6 +20,14 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     lab.wait_for_running("m1", "web", 2);
     eventually("the port answers", || lab.http("m1", 8080, "/health").map(drop));
     let tasks = lab.running("m1", "web");
+    let signals = tempfile::tempdir().unwrap();
+    images::load_busybox(&lab);
+    let script = "until [ -e /signals/end ]; do sleep 1; done; exit 7";
+    lab.docker(
+        "m1",
+        &format!("run -d --name ends -v {}:/signals busybox:test sh -c '{script}'", signals.path().display()),
+    )
+    .unwrap();
     disk.fill().unwrap();
     // Also the last block of the daemon's log.
     let mut log = File::options().append(true).open(lab.root("m1").join("daemon.log")).unwrap();
@@ -51,6 +59,8 @@ fn a_manager_whose_disk_was_full_recovers_when_space_is_freed() {
     });
     let refusal = lab.docker("m1", "swarm leave").unwrap_err().to_string();
     assert!(refusal.contains("--force"), "{refusal}");
+    File::create(signals.path().join("end")).unwrap();
+    assert_eq!(lab.docker("m1", "wait ends").unwrap().trim(), "7");
     disk.free().unwrap();
     eventually("writes are accepted again", || lab.create_config("m1", "after", b"x"));
     let configs = lab.docker("m1", "config ls --format {{.Name}}").unwrap();
