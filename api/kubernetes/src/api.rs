@@ -109,15 +109,16 @@ impl Api {
             let state = &*world.0;
             if !is_token(token) {
                 let (account, claims, binding) = token::verify(&world, token, now)?;
-                let user =
-                    Token { name: account.user(), role: Role::Admin, created: now, expires: None, stacks: Vec::new() };
+                let role =
+                    if claims.aud.iter().any(|one| one == token::OF_VIEWER) { Role::Viewer } else { Role::Admin };
+                let user = Token { name: account.user(), role, created: now, expires: None, stacks: Vec::new() };
                 let credential = match binding {
                     // The node renews the token of a pod, whose streams continue.
                     Binding::Task(task) => Credential::new(&self.backend, state, &[&access::setting_path()], None)
                         .and(&self.backend, move |state| Account::of_task(state, task).is_some()),
-                    Binding::Account(..) | Binding::Secret(..) => {
+                    Binding::Account(..) | Binding::Secret { .. } => {
                         let secret = match &binding {
-                            Binding::Secret(_, name, _) => world.document(known("Secret"), &account.namespace, name),
+                            Binding::Secret { name, .. } => world.document(known("Secret"), &account.namespace, name),
                             Binding::Task(_) | Binding::Account(..) => None,
                         };
                         let stored = world.document(known("ServiceAccount"), &account.namespace, &account.name);

@@ -22,14 +22,22 @@ const DEFAULT_SECONDS: u64 = 3600;
 const MIN_SECONDS: u64 = 600;
 const MAX_SECONDS: u64 = 366 * 86_400;
 
+/// A further audience of a token whose user sees only the fields that a viewer sees.
+pub const OF_VIEWER: &str = "skep:viewer";
+
 /// What a token lasts as long as, at most.
 #[derive(Debug, Clone)]
 pub enum Binding {
     Task(TaskId),
     /// With its uid.
     Account(Account, String),
-    /// With the name of the Secret that holds the token, and the token in base64.
-    Secret(Account, String, String),
+    /// Also the Secret `name`, while it holds `token`, which is in base64.
+    Secret {
+        account: Account,
+        uid: String,
+        name: String,
+        token: String,
+    },
 }
 
 #[derive(Default, Deserialize)]
@@ -46,9 +54,9 @@ impl Binding {
         match self {
             Self::Task(task) => Account::of_task(&*world.0, *task),
             Self::Account(account, uid) => (uid_of(world, account).as_ref() == Some(uid)).then(|| account.clone()),
-            Self::Secret(account, name, token) => {
+            Self::Secret { account, uid, name, token } => {
                 let secret = meta::content(&*world.document(known("Secret"), &account.namespace, name)?);
-                (secret["data"]["token"] == **token && uid_of(world, account).is_some()).then(|| account.clone())
+                (secret["data"]["token"] == **token && uid_of(world, account)? == *uid).then(|| account.clone())
             }
         }
     }
@@ -62,7 +70,10 @@ pub fn signed(world: &World, token: &str, now: Timestamp) -> Option<(Claims, Bin
         let claims = Claims::verify_requested(token, &cluster, now)?;
         let account = Account::parse(&claims.sub)?;
         let binding = match claims.jti.split_once('/') {
-            Some((secret, _)) => Binding::Secret(account, secret.to_owned(), BASE64_STANDARD.encode(token)),
+            Some((name, rest)) => {
+                let (uid, _) = rest.split_once('/')?;
+                Binding::Secret { account, uid: uid.into(), name: name.into(), token: BASE64_STANDARD.encode(token) }
+            }
             None => Binding::Account(account, claims.jti.clone()),
         };
         Some((claims, binding))
@@ -103,17 +114,26 @@ pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) ->
 }
 
 /// Gives a Secret of the type `kubernetes.io/service-account-token` its token, which lasts as long as it is there.
-pub fn fill_secret(world: &World, target: &Target, before: Option<&Value>, secret: &mut Value) -> Result<(), Refusal> {
+/// Returns a warning.
+pub fn fill_secret(
+    world: &World,
+    target: &Target,
+    before: Option<&Value>,
+    secret: &mut Value,
+) -> Result<Option<String>, Refusal> {
     const ACCOUNT: &str = "kubernetes.io/service-account.name";
     if secret["type"] != "kubernetes.io/service-account-token" || secret["data"].get("token").is_some() {
-        return Ok(());
+        return Ok(None);
     }
     let (namespace, name) = crate::view::key(secret);
     let Some(account) = secret["metadata"]["annotations"][ACCOUNT].as_str() else {
         let cause = (format!("metadata.annotations[{ACCOUNT}]"), "Required value".to_owned());
-        return if before.is_some() { Ok(()) } else { Err(Refusal::invalid(&target.kind, &name, &[cause])) };
+        return if before.is_some() { Ok(None) } else { Err(Refusal::invalid(&target.kind, &name, &[cause])) };
     };
-    let (iat, jti) = (world.0.now().0 / 1000, format!("{name}/{}", random_suffix()));
+    let Some(uid) = uid_of(world, &Account { namespace: namespace.clone(), name: account.to_owned() }) else {
+        return Ok(Some(format!("the Secret gets no token: create the service account {account:?} before it")));
+    };
+    let (iat, jti) = (world.0.now().0 / 1000, format!("{name}/{uid}/{}", random_suffix()));
     let claims = Claims {
         iss: ISSUER.into(),
         sub: user(&namespace, account),
@@ -126,7 +146,7 @@ pub fn fill_secret(world: &World, target: &Target, before: Option<&Value>, secre
     for (key, value) in [("token", sign(world, &claims)?), ("ca.crt", roots), ("namespace", namespace)] {
         secret["data"][key] = json!(BASE64_STANDARD.encode(value));
     }
-    Ok(())
+    Ok(None)
 }
 
 pub fn sign(world: &World, claims: &Claims) -> Result<String, ControlError> {

@@ -22,9 +22,9 @@ pub async fn create(
     expires: Timestamp,
 ) -> Result<(String, Option<String>), ControlError> {
     let (world, invalid) = (World(control.current_state().await?), |text| Err(ControlError::InvalidArgument(text)));
-    let cluster_role = match role {
-        Role::Admin => "admin",
-        Role::Viewer => "view",
+    let (cluster_role, aud) = match role {
+        Role::Admin => ("admin", vec![ISSUER.into()]),
+        Role::Viewer => ("view", vec![ISSUER.into(), token::OF_VIEWER.into()]),
         Role::Operator => return invalid("the roles for one namespace are admin and viewer".to_owned()),
     };
     if !world.has_namespace(namespace) || world.is_ending(namespace) {
@@ -44,8 +44,7 @@ pub async fn create(
         "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": cluster_role}});
     put("RoleBinding", binding).await?;
     let (iat, exp) = (world.0.now().0 / 1000, expires.0 / 1000);
-    let claims =
-        Claims { iss: ISSUER.into(), sub: user(namespace, name), aud: vec![ISSUER.into()], iat, exp, jti: uid };
+    let claims = Claims { iss: ISSUER.into(), sub: user(namespace, name), aud, iat, exp, jti: uid };
     let level = world.document(known("Namespace"), "", namespace).map(|record| Policy::of_document(&record).enforce);
     let is_open = role == Role::Admin && level.is_none_or(|level| level == Policy::of_labels(&Labels::new()).enforce);
     let warning = format!(

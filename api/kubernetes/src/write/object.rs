@@ -153,7 +153,7 @@ fn follow_kind(
             patch::merge(object, &json!({"status": null}));
             patch::merge(object, &json!({"status": before.map(|before| &before["status"])}));
         }
-        "Secret" => token::fill_secret(world, target, before, object)?,
+        "Secret" => warnings.extend(token::fill_secret(world, target, before, object)?),
         _ => {}
     }
     warnings.extend(enforced::mark(world, &target.kind, before, object));

@@ -86,4 +86,22 @@ fn a_pod_may_do_what_its_roles_allow_and_no_more() {
     cluster.shows(&with_token, "plain");
     cluster.run("delete pod bound");
     cluster.shows(&with_token, "Unauthorized");
+
+    // That of a Secret ends with its account, for good.
+    let secret = json!({"type": "kubernetes.io/service-account-token",
+        "metadata": {"annotations": {"kubernetes.io/service-account.name": "app"}}});
+    cluster.apply("default", &[object("v1", "Secret", "app", secret)]);
+    let with_token =
+        format!("--token {} get pods", cluster.run("get secret app --template '{{base64decode .data.token}}'"));
+    cluster.shows(&with_token, "plain");
+    cluster.run("delete serviceaccount app");
+    cluster.run("create serviceaccount app");
+    cluster.shows(&with_token, "Unauthorized");
+
+    let config: Value =
+        serde_json::from_str(&lab.skep("m1", "kubeconfig --namespace default --role viewer").unwrap()).unwrap();
+    let viewer = format!("--token {} get pods", config["users"][0]["user"]["token"]);
+    let seen = cluster.run(&format!("{viewer} plain -o json"));
+    assert!(seen.contains("busybox:test") && !seen.contains(IDLE), "{seen}");
+    cluster.shows(&format!("{viewer} -A"), "Forbidden");
 }
