@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use skep_backend::stacks::Step;
+use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::backends::{Frontend, Location, WrittenAddress};
 use skep_proto::model::kube::namespace::{
@@ -107,13 +109,29 @@ impl Inputs<'_> {
         }
     }
 
-    /// What the last plan has stored.
-    fn stored_namespace(&self) -> Namespace {
-        self.world
-            .0
-            .document(&Namespace::path(self.namespace))
-            .and_then(|stored| stored.read().ok())
-            .unwrap_or_default()
+    /// See `ClusterContext::keepers`.
+    pub(super) fn keepers(&self) -> BTreeMap<String, Vec<String>> {
+        if !self.world.managers_support(Feature::Backends) {
+            return BTreeMap::new();
+        }
+        let Namespace { services, workloads, .. } = self.world.planned_namespace(self.namespace);
+        let owners = |service: &KubeService| {
+            let selected = workloads.iter().filter(|one| share(service, one) == Share::All).map(|one| &one.service);
+            selected.chain(service.frontends.iter().map(|one| &one.owner)).cloned().collect()
+        };
+        services.iter().map(|service| (service.name.clone(), owners(service))).collect()
+    }
+
+    /// Lets nodes reach the pods to which the frontends of `namespace` are about to lead.
+    pub(super) fn prepare_frontends(&self, namespace: &Namespace) -> Vec<Step> {
+        let join = |name: &String| {
+            let service = self.world.0.service_named(name).filter(|service| !service.spec.mode.is_job())?;
+            let mut spec = service.spec.clone();
+            spec.order.as_mut().filter(|order| !order.is_in_mesh)?.is_in_mesh = true;
+            let is_planned = spec.annotations.labels.contains_key(DOCUMENT_LABEL);
+            is_planned.then(|| Step::UpdateService(service.id, service.meta.version, spec))
+        };
+        self.behind_frontends(namespace).iter().filter_map(join).collect()
     }
 
     /// See `ClusterContext::holders`. One stays through a failover, while its Service has no backend.
@@ -121,7 +139,7 @@ impl Inputs<'_> {
         if !self.world.managers_support(Feature::Backends) {
             return BTreeMap::new();
         }
-        let Namespace { services, workloads, .. } = self.stored_namespace();
+        let Namespace { services, workloads, .. } = self.world.planned_namespace(self.namespace);
         let has_backends = |service: &&KubeService| {
             service.selector.is_empty() || workloads.iter().any(|one| share(service, one) == Share::Some)
         };
@@ -136,8 +154,8 @@ impl Inputs<'_> {
     }
 
     /// The names of the services with pods behind a frontend of another service.
-    pub(super) fn behind_frontends(&self) -> BTreeSet<String> {
-        let (namespace, mut names) = (self.stored_namespace(), BTreeSet::new());
+    pub(super) fn behind_frontends(&self, namespace: &Namespace) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
         for (service, frontend) in namespace.frontends() {
             let selected = namespace
                 .workloads

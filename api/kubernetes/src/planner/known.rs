@@ -43,6 +43,7 @@ impl Inputs<'_> {
             names: names.collect(),
             uids: uids.collect(),
             holders: self.holders(),
+            keepers: self.keepers(),
             ingress_classes: self.world.ingress_classes(),
             ..ClusterContext::default()
         }

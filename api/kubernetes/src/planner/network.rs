@@ -85,6 +85,7 @@ impl Plan {
         namespace.labels.insert("kubernetes.io/metadata.name".to_owned(), namespace.name.clone());
         let content = namespace.content();
         if stored.as_ref().is_none_or(|stored| stored.content != content) {
+            self.steps.extend(inputs.prepare_frontends(&namespace));
             self.steps.push(Step::Put(Draft::new(stored.as_deref(), path, content)));
         }
         self.steps.len() == before

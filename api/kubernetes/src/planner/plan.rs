@@ -84,7 +84,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
             plan.steps.push(Step::CreateNetwork(network));
         }
     }
-    let in_mesh = inputs.behind_frontends();
+    let in_mesh = inputs.behind_frontends(&inputs.world.planned_namespace(inputs.namespace));
     for (document, manifest, mut spec) in sound {
         join_host(&mut spec, manifest);
         join_mesh(&mut spec, inputs.world, &in_mesh);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::service::{EndpointMode, Protocol, PublishMode};
 use skep_proto::model::{Document, Service};
 
@@ -59,7 +60,11 @@ impl World {
             object["spec"]["clusterIPs"] = address.iter().map(|address| json!(address)).collect();
         }
         object["status"] = json!({"loadBalancer": {}});
-        selected.extend(self.holder_of(document));
+        if object["spec"]["type"] == "LoadBalancer" {
+            let namespace = self.planned_namespace(document.namespace());
+            let own = namespace.frontends().filter(|(service, _)| service.name == document.name());
+            selected.extend(own.filter_map(|(_, frontend)| self.0.service_named(&frontend.owner)));
+        }
         let Some(service) = selected.first() else { return object };
         let kind = object["spec"]["type"].as_str().unwrap_or_default().to_owned();
         // Earlier releases left the choice of a node port to the workload. The planner stores what is shown here.
@@ -96,6 +101,11 @@ impl World {
             object["status"]["loadBalancer"]["ingress"] = ingress.collect();
         }
         object
+    }
+
+    /// What the last plan has stored for nodes.
+    pub fn planned_namespace(&self, name: &str) -> Namespace {
+        self.0.document(&Namespace::path(name)).and_then(|stored| stored.read().ok()).unwrap_or_default()
     }
 
     /// The service without tasks that holds the published ports and routes of a Service.

@@ -163,9 +163,14 @@ impl Build<'_> {
         let is_second = context.has_details();
         // No Service reaches pods on the node's network. Their endpoints are listed all the same.
         let services = if is_second && pod.host_network { Vec::new() } else { services };
-        let (endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
+        let (mut endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
         let routes = self.frontends(&name, &services, Some(&pod));
+        if is_second && !pod.host_network {
+            let kept = frontends::kept(self.objects, &name, &services);
+            kept.iter().for_each(|service| self.frontends.add_ports(service, &name));
+            endpoint.ports.extend(endpoint_and_names(workload, &kept, (&pod, true), problems).0.ports);
+        }
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)
         } else if pod.host_network {

@@ -1,5 +1,5 @@
 //! Which service of the cluster holds each published port and route of a Service. It is a workload whose template the
-//! Service selects, or else a service without tasks.
+//! Service selects or has selected, or else a service without tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +7,7 @@ use skep_proto::model::kube::backends::{Frontend, Listener};
 use skep_proto::model::service::{EndpointSpec, PortConfig, PublishMode};
 use skep_proto::model::{Annotations, ContainerSpec, Labels, ServiceMode, ServiceSpec, TaskSpec};
 
+use super::object::Objects;
 use super::service::Service;
 use crate::stack::{STACK_LABEL, StackService};
 
@@ -45,6 +46,20 @@ impl Frontends {
         }
         all
     }
+}
+
+/// The Services beside `selecting` whose published ports stay with `owner`.
+pub fn kept<'a>(objects: &'a Objects, owner: &String, selecting: &[&Service]) -> Vec<&'a Service> {
+    let is_kept = |service: &&Service| {
+        let mut ports = service
+            .ports
+            .iter()
+            .flat_map(|port| service.published(port).into_iter().flatten().map(|number| (port.protocol, number)));
+        objects.known.keepers.get(&service.meta.name).is_some_and(|all| all.contains(owner))
+            && selecting.iter().all(|other| other.meta.name != service.meta.name)
+            && ports.any(|port| objects.known.ports.get(&port) == Some(owner))
+    };
+    objects.services.iter().filter(is_kept).collect()
 }
 
 /// `None` if the Service has neither published ports nor routes.

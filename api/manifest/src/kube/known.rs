@@ -51,6 +51,9 @@ pub struct ClusterContext {
     /// For each Service that may have backends although it selects no template: the name of a service without tasks,
     /// which then holds its published ports and routes.
     pub holders: BTreeMap<String, String>,
+    /// For each Service, the services that may have its published ports now. One keeps them when it is no longer
+    /// selected, since a port is closed while it moves.
+    pub keepers: BTreeMap<String, Vec<String>>,
     /// Whether each stored IngressClass is the gateway's. The default one is also there under the empty name.
     pub ingress_classes: BTreeMap<String, bool>,
 }

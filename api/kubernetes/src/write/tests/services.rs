@@ -54,3 +54,30 @@ async fn the_ingress_of_a_deleted_class_is_served_only_if_it_loses_no_guard() {
     let routes = route::of(&fake.service("shop_nas_service").unwrap().spec.annotations.labels);
     assert_eq!(Vec::from_iter(routes.iter().map(route::Route::address)), ["open.test"]);
 }
+
+#[tokio::test]
+async fn a_published_port_stays_where_it_is_when_the_selector_changes() {
+    let (mut fake, services) = (shop().await, collection(known("Service")));
+    fake.add_pod_network();
+    for name in ["blue", "green"] {
+        accepted(&mut fake, "POST", &collection(known("Deployment")), example(known("Deployment"), name)).await;
+        let spec = json!({"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 8000}]});
+        accepted(&mut fake, "POST", &services, json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+    let has_port = |fake: &Fake| {
+        ["shop_blue", "shop_green"]
+            .map(|name| fake.service(name).unwrap().spec.ports().any(|port| port.published == Some(8000)))
+    };
+    for app in ["typo", "green"] {
+        accepted(
+            &mut fake,
+            "PATCH application/merge-patch+json",
+            &format!("{services}/blue"),
+            json!({"spec": {"selector": {"app": app}}}),
+        )
+        .await;
+        assert_eq!(has_port(&fake), [true, false], "{app}");
+    }
+    accepted(&mut fake, "DELETE", &format!("{services}/blue"), json!({})).await;
+    assert_eq!(has_port(&fake), [false, true]);
+}
