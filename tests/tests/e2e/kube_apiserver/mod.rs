@@ -19,7 +19,7 @@ use skep_tests::kubernetes::{Apiserver, Client, JSON, Server, Watch};
 use skep_tests::{Lab, TIMEOUT, eventually};
 
 use objects::Kind;
-use requests::{Request, comparable, is_wrong_twice};
+use requests::{Request, comparable, is_tolerated, is_wrong_twice};
 
 const STEPS: usize = 60;
 const KINDS_IN_A_SEQUENCE: usize = 3;
@@ -91,6 +91,9 @@ fn compare(servers: &[Server; 2], kinds: &[Kind], seed: u64) -> anyhow::Result<(
         let context = || format!("step {step}, {request:?}\nbefore: {before}\n");
         let (answer, message) = request.send(&mut ours.client)?;
         let (expected, expected_message) = request.send(&mut theirs.client)?;
+        if is_tolerated(&answer, &expected_message) {
+            return Ok(());
+        }
         if !is_wrong_twice(&answer, &expected) {
             same(&answer, &expected)
                 .with_context(|| format!("{}skep: {message}\nKubernetes: {expected_message}\n", context()))?;

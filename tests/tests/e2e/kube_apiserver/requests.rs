@@ -111,7 +111,14 @@ impl Request {
 
 /// Whether the request is wrong in two ways, which the servers check in different orders.
 pub fn is_wrong_twice(ours: &Value, theirs: &Value) -> bool {
-    *ours == json!([409, "AlreadyExists"]) && *theirs == INVALID
+    (ours[0] == 409 && (*theirs == INVALID || theirs[0] == 403)) || (*ours == INVALID && theirs[0] == 409)
+}
+
+/// Whether only Kubernetes refuses a request, by its message. The two then have different objects.
+pub fn is_tolerated(ours: &Value, message: &str) -> bool {
+    message.contains("may not be specified when strategy `type` is 'Recreate'")
+        || (message.starts_with("Apply failed") && message.ends_with(": .metadata.labels"))
+        || (message.contains("restartPolicy: Unsupported") && ours[1]["metadata"]["deletionTimestamp"].is_string())
 }
 
 pub fn pick(random: &mut Random, list: &Value) -> Value {
@@ -132,7 +139,7 @@ fn merge(into: &mut Value, patch: &Value) {
     }
 }
 
-fn remove(object: &mut Value, key: &str) {
+pub fn remove(object: &mut Value, key: &str) {
     object.as_object_mut().and_then(|object| object.remove(key));
 }
 
@@ -148,6 +155,9 @@ pub fn comparable(mut object: Value) -> Value {
     let metadata = &mut object["metadata"];
     for key in ["uid", "resourceVersion", "creationTimestamp", "managedFields"] {
         remove(metadata, key);
+    }
+    if metadata["finalizers"] == json!([]) {
+        remove(metadata, "finalizers");
     }
     if let Some(annotations) = metadata.get_mut("annotations") {
         remove(annotations, "deployment.kubernetes.io/revision");

@@ -1,7 +1,7 @@
 //! Random rollouts beside Kubernetes' controller manager. The test decides which pods are ready: in the lab by a file
 //! that their probe asks for, and in Kubernetes by writing their status. After each step both must have the same pods.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -105,11 +105,15 @@ fn is_known_to_differ(kind: Kind, settings: &Value, step: Step, pods: &[Pod], re
         pods[index].revision != revision && index >= partition && settings["updateStrategy"]["type"] != "OnDelete"
     };
     match (kind, step) {
-        // A ready member or daemon returns with the template that it had.
-        (Kind::StatefulSet | Kind::DaemonSet, Step::Delete(pod)) => awaits_update(pod) && pods[pod].is_ready,
+        // A ready member returns with the template that it had.
+        (Kind::StatefulSet, Step::Delete(pod)) => awaits_update(pod) && pods[pod].is_ready,
         // An unready member is replaced when it is its turn.
         (Kind::StatefulSet, Step::Toggle(pod)) => (0..pods.len()).rfind(|pod| awaits_update(*pod)) == Some(pod),
         (Kind::StatefulSet, Step::Release(_)) => pods.last().is_some_and(|pod| !pod.is_ready),
+        // Kubernetes takes the daemons of several earlier revisions in a random order.
+        (Kind::DaemonSet, Step::Release(_)) => {
+            BTreeSet::from_iter(pods.iter().filter(|pod| pod.is_ready).map(|pod| pod.revision)).len() > 1
+        }
         _ => false,
     }
 }
@@ -163,7 +167,9 @@ fn agreed([ours, theirs]: &mut [Side<'_>; 2]) -> anyhow::Result<Vec<Pod>> {
             return Ok(expected.0);
         }
         ensure!(began.elapsed() < TIMEOUT, "\nskep has {found:?},\nKubernetes {expected:?}");
-        before = (found == expected && !expected.0.is_empty()).then_some(expected);
+        // Until its successor starts, skep may still keep a member.
+        let have_started = ours.pods()?.iter().all(|pod| pod["status"]["phase"] == "Running");
+        before = (found == expected && have_started && !expected.0.is_empty()).then_some(expected);
     }
 }
 

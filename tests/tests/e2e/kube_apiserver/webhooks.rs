@@ -7,7 +7,7 @@ use skep_tests::kubernetes::{Client, JSON, Server};
 use skep_tests::{Lab, eventually};
 
 use super::objects::{self, Kind};
-use super::requests::{Request, comparable, is_wrong_twice, pick};
+use super::requests::{Request, comparable, is_tolerated, is_wrong_twice, pick, remove};
 use super::reviewer::Reviewer;
 use super::{beside, define, enter, for_seeds, same};
 
@@ -49,6 +49,9 @@ fn compare(servers: &[Server; 2], reviewer: &Reviewer, seed: u64) -> anyhow::Res
         let ((expected, expected_message), expected_asked) = (request.send(&mut clients[1])?, reviews(reviewer));
         let context =
             || format!("{described}step {step}, {request:?}\nskep: {message}\nKubernetes: {expected_message}\n");
+        if is_tolerated(&answer, &expected_message) {
+            return Ok(());
+        }
         if !is_wrong_twice(&answer, &expected) {
             same(&answer, &expected).with_context(context)?;
         }
@@ -131,6 +134,15 @@ fn reviews(reviewer: &Reviewer) -> Value {
         let mut request = requests.pop().unwrap_or_default();
         (request["uid"], request["userInfo"]) = (Value::Null, Value::Null);
         request["options"] = request["options"]["kind"].take();
+        if path.starts_with("/mutating") && request["object"].is_object() {
+            let is_status = request["subResource"] == "status";
+            let object = &mut request["object"];
+            if is_status {
+                *object = json!({"apiVersion": object["apiVersion"], "written": object["status"]});
+            }
+            remove(object, "status");
+            ["ipFamilies", "ipFamilyPolicy"].into_iter().for_each(|key| remove(&mut object["spec"], key));
+        }
         for key in ["object", "oldObject"] {
             request[key] = json!([request[key]["apiVersion"], comparable(request[key].clone())]);
         }

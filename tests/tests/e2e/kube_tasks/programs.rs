@@ -34,7 +34,9 @@ fn patroni_fails_over_with_its_own_manifest() {
     let lab = Lab::up(1, 0, &[]);
     let cluster = Cluster::new(&lab);
     load_operators(&lab, "patroni", &format!("-C {} entrypoint.sh", path_of("PATRONI_EXAMPLES")));
-    cluster.run(&format!("apply -f {}/patroni_k8s.yaml", path_of("PATRONI_EXAMPLES")));
+    let manifest = lab.root("m1").join("patroni.yaml");
+    std::fs::copy(path_of("PATRONI_EXAMPLES") + "/patroni_k8s.yaml", &manifest).unwrap();
+    cluster.run(&format!("apply -f {}", manifest.display()));
     cluster.run("rollout status statefulset patronidemo --timeout 300s");
     let sql = |host: &str, query: &str| {
         format!("PGCONNECT_TIMEOUT=5 PGPASSWORD=$PATRONI_SUPERUSER_PASSWORD psql -h {host} -U postgres -qAtc '{query}'")
@@ -146,7 +148,7 @@ fn a_kopf_operator_mutates_and_validates() {
     let said = greet("loud", json!({"text": "HELLO"}));
     assert!(said.contains("denied the request: do not shout"), "{said}");
 
-    cluster.run("delete deployment kopf --cascade foreground --timeout 60s");
+    cluster.run("delete deployment kopf --cascade=foreground --timeout 60s");
     let said = greet("loud", json!({"text": "HELLO"}));
     assert!(said.contains("no endpoints available"), "{said}");
     cluster.run(&format!("delete {configurations} --all"));
