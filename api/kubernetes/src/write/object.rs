@@ -127,6 +127,10 @@ fn asked(
     let record = (target.kind.kind == "Pod").then(|| world.record(target.namespace(), name)).flatten();
     check_version(&target.kind, change, &object, live, document.or(record.as_ref().map(|record| &*record.document)))?;
     if !is_mutated && (!matches!(change, Change::Patch(_, PatchKind::Apply)) || options.role < Role::Admin) {
+        // Who writes `stringData` owns those keys of `data`.
+        if target.kind.kind == "Secret" {
+            admission::add_defaults(&target.kind, &mut object);
+        }
         patch::track(Layout::of(&target.kind), live, &mut object, field_manager(target, options))?;
     }
     Ok((object, warnings))

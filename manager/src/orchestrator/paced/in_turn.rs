@@ -103,7 +103,13 @@ fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, pl
             plan.groups.extend(stop((slot.occupant.newest, next)));
             return false;
         }
-        if slot.number == 0 && stops.is_empty() && next.is_running() && !is_outdated && !serves(input, slot) {
+        // An unready daemon is not kept beside its successor.
+        if slot.number == 0
+            && stops.is_empty()
+            && next.desired == TaskState::Running
+            && !is_outdated
+            && !serves(input, slot)
+        {
             plan.groups.extend(earlier().filter_map(stop));
         } else if cost <= spare {
             spare -= cost;

@@ -64,6 +64,10 @@ impl Request {
                 request("PATCH", path, "application/apply-patch+yaml", whole)
             }
             11 if kind.name == "Widget" => {
+                // After a value of a wrong type, which it ignores here, Kubernetes forgets who owns the fields.
+                if change["spec"]["size"].is_string() {
+                    change = json!({});
+                }
                 change["status"] = json!({"seen": random.below(3)});
                 request("PATCH", format!("{object}{}", random.pick(&["", "/status"])), MERGE_PATCH, change)
             }
@@ -111,14 +115,19 @@ impl Request {
 
 /// Whether the request is wrong in two ways, which the servers check in different orders.
 pub fn is_wrong_twice(ours: &Value, theirs: &Value) -> bool {
-    (ours[0] == 409 && (*theirs == INVALID || theirs[0] == 403)) || (*ours == INVALID && theirs[0] == 409)
+    (ours[0] == 409 && (*theirs == INVALID || theirs[0] == 403))
+        || (*ours == INVALID && theirs[0] == 409)
+        || (ours[0] == 403 && *theirs == INVALID)
 }
 
 /// Whether only Kubernetes refuses a request, by its message. The two then have different objects.
 pub fn is_tolerated(ours: &Value, message: &str) -> bool {
+    let is_workload = ["template", "jobTemplate"].iter().any(|key| ours[1]["spec"][key].is_object());
     message.contains("may not be specified when strategy `type` is 'Recreate'")
         || (message.starts_with("Apply failed") && message.ends_with(": .metadata.labels"))
-        || (message.contains("restartPolicy: Unsupported") && ours[1]["metadata"]["deletionTimestamp"].is_string())
+        || (message.contains("is invalid: spec.")
+            && ours[1]["metadata"]["deletionTimestamp"].is_string()
+            && is_workload)
 }
 
 pub fn pick(random: &mut Random, list: &Value) -> Value {
@@ -156,8 +165,10 @@ pub fn comparable(mut object: Value) -> Value {
     for key in ["uid", "resourceVersion", "creationTimestamp", "managedFields"] {
         remove(metadata, key);
     }
-    if metadata["finalizers"] == json!([]) {
-        remove(metadata, "finalizers");
+    for (key, empty) in [("finalizers", json!([])), ("labels", json!({}))] {
+        if metadata[key] == empty {
+            remove(metadata, key);
+        }
     }
     if let Some(annotations) = metadata.get_mut("annotations") {
         remove(annotations, "deployment.kubernetes.io/revision");

@@ -47,8 +47,8 @@ fn compare(servers: &[Server; 2], reviewer: &Reviewer, seed: u64) -> anyhow::Res
         let request = Request::random(&mut random, &[kind], &namespace).without_collector();
         let ((answer, message), asked) = (request.send(&mut clients[0])?, reviews(reviewer));
         let ((expected, expected_message), expected_asked) = (request.send(&mut clients[1])?, reviews(reviewer));
-        let context =
-            || format!("{described}step {step}, {request:?}\nskep: {message}\nKubernetes: {expected_message}\n");
+        described += &format!("step {step}, {request:?}: {}\n", expected[0]);
+        let context = || format!("{described}skep: {message}\nKubernetes: {expected_message}\n");
         if is_tolerated(&answer, &expected_message) {
             return Ok(());
         }
