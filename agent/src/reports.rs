@@ -121,8 +121,11 @@ impl Reports {
     pub fn session_began(&self) {
         let now = Instant::now();
         for entry in self.inner().entries.values_mut() {
-            if entry.due.is_some() || !entry.report.status.state.is_terminal() {
+            let is_live = !entry.report.status.state.is_terminal();
+            if entry.due.is_some() || is_live {
                 entry.due = Some(now);
+                // An assignment confirms the state, but not whether the task is ready.
+                entry.sent &= !is_live;
             }
         }
         self.wake.notify_one();
@@ -308,6 +311,8 @@ mod tests {
         reports.acknowledge(TaskId(1), TaskState::Running);
         reports.acknowledge(TaskId(2), TaskState::Failed);
         reports.session_began();
+        // The first assignments may arrive before any status is sent.
+        reports.acknowledge(TaskId(1), TaskState::Running);
         assert_eq!(reports.next().await, [report(1, TaskState::Running), report(3, TaskState::Failed)]);
     }
 }
