@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use skep_plan::checkout::PathKind;
 use skep_plan::{Loss, Ownership, Wanted, ownership};
 use skep_proto::labels::RESTORE_FROM_LABEL;
-use skep_proto::model::ServiceSpec;
 use skep_proto::model::container::Mount;
 use skep_proto::model::stack::storage::{MountPoint, Origin, SLOT, Storage, StorageKind, folder_words};
+use skep_proto::model::{ServiceSpec, Task, TaskState};
 
 use super::{Member, Project, below, overlap, slug};
 use crate::decide::Remarks;
@@ -229,9 +229,17 @@ impl Project<'_> {
         }
         let name = &old.volume()?.replace(SLOT, "1");
         let Some(nodes) = self.copies.get(name) else {
-            // Its node may not have reported it yet.
+            // Its node may not have reported it yet, nor the start of its task.
             let mut users = self.existing.iter().filter(|one| one.spec.mounts().any(|mount| mount.source == *name));
-            return users.any(|user| !self.nodes_of(user).is_empty()).then(|| format!("the volume {name}"));
+            let may_have_started = |task: &Task| {
+                task.desired == TaskState::Running
+                    && (TaskState::Assigned..TaskState::Starting).contains(&task.status.state)
+            };
+            return users
+                .any(|user| {
+                    !self.nodes_of(user).is_empty() || self.state.tasks_of(user.id).iter().any(may_have_started)
+                })
+                .then(|| format!("the volume {name}"));
         };
         // Many images declare a volume that they never write to.
         let is_unused = matches!(old.kind, StorageKind::Anonymous(_))

@@ -552,5 +552,8 @@ fn a_volume_that_no_node_has_reported_yet_is_data_too() {
     let mut site = Site::new();
     site.apply(&["db: volumes: ['a:/db']"], "a: ").unwrap();
     site.start("db", "w2");
-    assert!(site.apply(&["pg: volumes: ['b:/db']"], "b: ").unwrap_err().starts_with("/db was a and is now b"));
+    for state in [TaskState::Assigned, TaskState::Running] {
+        site.fake.tasks[0].status.state = state;
+        assert!(site.apply(&["pg: volumes: ['b:/db']"], "b: ").unwrap_err().starts_with("/db was a and is now b"));
+    }
 }
