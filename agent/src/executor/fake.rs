@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::status::{PodContainerStatus, PodPhase};
 use skep_proto::model::transfer::TaskImage;
 use tokio::sync::watch;
@@ -72,7 +73,8 @@ impl FakeNode {
         let (inner, id) = (self.inner(), unit.task.id);
         let restarts = inner.started.get(&id).map_or(0, |starts| starts - 1);
         let containers = vec![PodContainerStatus { restarts, ..PodContainerStatus::default() }];
-        let pod = unit.spec.task.restarts_in_place.then_some(PodStatus { phase: PodPhase::Ready, containers });
+        let has_status = unit.spec.task.restarts_in_place || PodDetails::of_task(&unit.spec.task).is_some();
+        let pod = has_status.then_some(PodStatus { phase: PodPhase::Ready, containers });
         match inner.tasks.get(&id).map_or(Containers::Absent, |task| task.containers.clone()) {
             Containers::Running(running) if pod.is_some() => Containers::Running(Running { pod, ..running }),
             Containers::Ended(exit) if pod.is_some() => Containers::Ended(Exit { pod, ..exit }),

@@ -26,9 +26,7 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     managers(world, state)?;
     let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
     world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
-    // The other services of the stack depend on its database.
-    let is_of_stack = |one: &Service| one.spec.annotations.name.starts_with(STACK);
-    let stack_waits = state.services().values().any(|one| is_of_stack(one) && has_lost_data(world, one));
+    let stack_waits = stack_waits(world, state);
     state
         .services()
         .values()
@@ -146,6 +144,15 @@ fn volumes(machine: &Machine, node: &Node, state: &Observed) -> anyhow::Result<(
     Ok(())
 }
 
+fn is_of_stack(service: &Service) -> bool {
+    service.spec.annotations.name.starts_with(STACK)
+}
+
+/// The other services of the stack depend on its database.
+pub fn stack_waits(world: &World, state: &Observed) -> bool {
+    state.services().values().any(|one| is_of_stack(one) && has_lost_data(world, one))
+}
+
 /// Its data has left the cluster, and it waits for an operator.
 fn has_lost_data(world: &World, service: &Service) -> bool {
     let is_lost =
@@ -161,7 +168,9 @@ fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result
     }
     let update = service.update_status.as_ref().map(|status| status.state);
     let is_settled = matches!(update, None | Some(UpdateState::Completed | UpdateState::RollbackCompleted));
-    ensure!(is_settled, "the update of {name} is {update:?}");
+    let brief = |task: &Task| (task.id.to_string(), task.slot, task.spec_version, task.desired, task.status.state);
+    let tasks = || Vec::from_iter(state.tasks_of_service(service.id).into_iter().map(brief));
+    ensure!(is_settled, "the update of {name} to {} is {update:?}, with {:?}", service.spec_version, tasks());
     let (goal, wanted) = match service.spec.mode {
         ServiceMode::Replicated { replicas } if Program::of(&service.spec.task) == Program::Completes => {
             (TaskState::Complete, Some(replicas))

@@ -20,6 +20,7 @@ use crate::machine::containers::volumes_of;
 use crate::machine::lock;
 use crate::observed::Observed;
 use crate::situation::Situation;
+use crate::work::specs::STACK;
 use crate::world::World;
 use crate::{sys, trace};
 
@@ -189,9 +190,12 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     all
 }
 
-/// Whether the service has no data that it may have lost, and no failures that a finding may still remember.
+/// Whether the service needs no data that may be lost, and has no failures that a finding may still remember.
 fn is_blameless(world: &World, name: &str) -> bool {
     let Some(state) = &world.state else { return false };
+    if name.starts_with(STACK) && super::convergence::stack_waits(world, state) {
+        return false;
+    }
     let mut tasks = state.tasks().filter(|task| task.service_name == name);
     tasks.all(|task| {
         volumes_of(&task.spec).next().is_none() && !matches!(task.status.state, TaskState::Failed | TaskState::Rejected)
