@@ -69,7 +69,7 @@ pub(super) fn of_standby(input: &Input<'_>, row: &TaskRow) -> u64 {
 }
 
 /// Stops a task for a client; `None` if that is done. During a rollout its successor is created with that, since the
-/// orchestrator could not tell this stop from a step of its own.
+/// orchestrator could not distinguish this stop from a step of the rollout.
 pub fn stop_task(state: &State, id: TaskId, env: &mut Env<'_>) -> Option<Group> {
     let task = state.reference(id)?;
     let (handle, row) = (task.handle(), state.row(task)?);

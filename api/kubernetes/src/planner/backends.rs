@@ -182,8 +182,8 @@ pub fn fingerprint(document: &Document) -> u64 {
     ])
 }
 
-/// Whether the Service's backends are just the tasks of those who hold the frontend. Nodes then need no more than for
-/// a service of Docker.
+/// Whether the Service's backends are exactly the tasks of the frontend's owners. Nodes then route it as they do for
+/// a Docker service.
 fn leads_to_owners(service: &KubeService, frontend: &Frontend, workloads: &[Workload]) -> bool {
     let same = service
         .frontends
