@@ -66,9 +66,10 @@ pub fn plan(
         let doubled = others.iter().filter(|slot| !slot.occupant.older.is_empty()).count();
         count = outdated.iter().filter(|slot| !serves(slot)).count() + width.saturating_sub(doubled);
     } else {
-        let age =
-            |slot: &OccupiedSlot<'_>| slot.newest().filter(|_| order.members.is_none()).map(|row| row.spec_version);
-        outdated.sort_by_cached_key(|slot| (is_up(slot), age(slot)));
+        if order.members.is_none() {
+            outdated.sort_by_cached_key(|slot| slot.newest().map(|row| row.spec_version));
+        }
+        outdated.sort_by_cached_key(|slot| is_up(slot));
         // The members above an unready one are missing because of it, and Kubernetes replaces all unready daemons.
         if is_global || (order.members.is_some() && !others.iter().any(|slot| is_behind(slot))) {
             count = count.max(if is_global { down } else { down.min(1) });
@@ -77,10 +78,14 @@ pub fn plan(
     for slot in outdated.into_iter().take(count) {
         let wanted = if surge > 0 && serves(slot) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
         // The broken pod of an earlier release makes room for this one.
-        let broken = slot.newest().filter(|_| is_global && wanted == UpdateOrder::StartFirst && !is_up(slot));
-        match broken.and_then(|row| desire(slot.occupant.newest, row, TaskState::Shutdown)) {
-            Some(stop) => plan.groups.push(Group::of(stop)),
-            None => update::replace(input, slot, input.order(&slot.slot, wanted), env, plan),
+        if is_global
+            && wanted == UpdateOrder::StartFirst
+            && !is_up(slot)
+            && let Some(stop) = slot.newest().and_then(|row| desire(slot.occupant.newest, row, TaskState::Shutdown))
+        {
+            plan.groups.push(Group::of(stop));
+        } else {
+            update::replace(input, slot, input.order(&slot.slot, wanted), env, plan);
         }
     }
 }

@@ -219,7 +219,9 @@ impl Pod {
             mesh: task.mesh,
             serving: task.serving,
         };
-        if let Some(ordinal) = task.slot().and_then(|slot| slot.checked_sub(1)).filter(|_| workload.has_members) {
+        if workload.has_members
+            && let Some(ordinal) = task.slot().and_then(|slot| slot.checked_sub(1))
+        {
             pod.hostname = format!("{}-{ordinal}", workload.hostname);
             let own = [(POD_NAME_LABEL, pod.hostname.clone()), (POD_INDEX_LABEL, ordinal.to_string())];
             let own = own.map(|(key, value)| (key.to_owned(), value));
