@@ -98,6 +98,11 @@ pub enum Step {
     },
     /// The document that the service was made from stays.
     RemoveService(ServiceId),
+    /// Removes services, and in the same change creates or updates those that continue their published ports.
+    HandOverPorts {
+        from: Vec<ServiceId>,
+        to: Vec<ServiceSpec>,
+    },
     RemoveNetwork(NetworkId),
     RemoveSecret(SecretId),
     RemoveConfig(ConfigId),

@@ -158,6 +158,15 @@ impl Fake {
                 self.services.retain(|_, service| service.id != id);
                 self.tasks.retain(|_, task| task.service != Some(id));
             }
+            Step::HandOverPorts { from, to } => {
+                from.into_iter().for_each(|id| self.apply(Step::RemoveService(id)));
+                for spec in to {
+                    self.apply(match self.service(&spec.annotations.name) {
+                        Some(holder) => Step::UpdateService(holder.id, holder.meta.version, spec),
+                        None => Step::CreateService(spec),
+                    });
+                }
+            }
             Step::RemoveNetwork(id) => self.networks.retain(|network| network.id != id),
             Step::RemoveSecret(id) => self.secrets.retain(|secret| secret.id != id),
             Step::RestoreService { .. } => unreachable!("only applies restore services"),

@@ -19,7 +19,26 @@ use super::{addresses, ports, routes, spec, versions};
 use crate::orchestrator::release::{self, Cause};
 use crate::store::{Change, Group, State};
 
-pub fn create(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State) -> Result<Change, ControlError> {
+pub fn create(id: ServiceId, spec: ServiceSpec, cause: Cause, state: &State) -> Result<Change, ControlError> {
+    Ok(Change::create(&created(id, spec, cause, state)?))
+}
+
+/// Creates or updates a service whose ports all have numbers. They are open at once, before the allocator's round.
+pub fn inherit_ports(new: ServiceId, spec: ServiceSpec, state: &State) -> Result<Change, ControlError> {
+    let opened = |mut service: Service| {
+        service.endpoint.ports = service.spec.ports().cloned().collect();
+        service
+    };
+    Ok(match state.services().named(&spec.annotations.name) {
+        Some(old) => {
+            let update = ServiceUpdate::new(old.meta.version, spec);
+            Change::update(&opened(changed_for(Some(Cause::Change), old, update, state)?))
+        }
+        None => Change::create(&opened(created(new, spec, Cause::Change, state)?)),
+    })
+}
+
+fn created(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State) -> Result<Service, ControlError> {
     // `service run` makes a job of a service's spec.
     if let Some(original) = spec.annotations.labels.get(RUN_OF_LABEL) {
         // Elsewhere its host paths would be other folders.
@@ -33,7 +52,7 @@ pub fn create(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State)
     }
     read_settings(&mut spec, None)?;
     admit(&mut spec, None, cause, state)?;
-    Ok(Change::create(&Service {
+    Ok(Service {
         id,
         meta: Meta::default(),
         release: release::on_write(None, &spec, cause, state),
@@ -46,7 +65,7 @@ pub fn create(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State)
         runs: None,
         canary: None,
         decision: None,
-    }))
+    })
 }
 
 /// `applied` is `None` for a client, which may not know all fields of the spec.

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_backend::control::{ControlError, ServiceUpdate};
 use skep_backend::stacks::{Action, Step};
-use skep_proto::model::DocumentId;
+use skep_proto::model::{DocumentId, ServiceId, ServiceSpec};
 
 use super::Control;
+use crate::admission::refusal::to_control_error;
+use crate::admission::services;
 use crate::orchestrator::release::Cause;
-use crate::store::{Change, Group, Kind, Outcome, Propose, ProposeError};
+use crate::store::{Change, Group, Kind, Outcome, Propose, ProposeError, State};
 
 impl Control {
     pub(crate) async fn execute(&self, action: Action, author: Option<Arc<str>>) -> Result<(), ControlError> {
@@ -34,11 +36,31 @@ impl Control {
                 control.update_service_for(Some(Cause::Rollback { has_completed }), &id.to_string(), update).await
             }
             Step::RemoveService(id) => control.remove_service_alone(id).await,
+            Step::HandOverPorts { from, to } => {
+                control.change_latest_together(|state| hand_over(&from, &to, state).map(Some)).await
+            }
             Step::RemoveNetwork(id) => control.remove_network(&id.to_string()).await,
             Step::RemoveSecret(id) => control.remove_secret(&id.to_string()).await,
             Step::RemoveConfig(id) => control.remove_config(&id.to_string()).await,
         }
     }
+}
+
+/// A service that cannot take its ports does not delay the removals.
+pub(super) fn hand_over(from: &[ServiceId], to: &[ServiceSpec], state: &State) -> Result<Group, ControlError> {
+    let removals =
+        from.iter().filter_map(|id| state.services().get(*id)).flat_map(|old| services::remove(old, state).changes);
+    let mut changes = Vec::from_iter(removals);
+    let freed = state.after(changes.clone().into()).map_err(to_control_error)?;
+    for spec in to {
+        match services::inherit_ports(ServiceId::random(&mut rand::rng()), spec.clone(), &freed) {
+            Ok(change) => changes.push(change),
+            Err(error) => {
+                tracing::warn!(service.name = spec.annotations.name, %error, "cannot take over published ports")
+            }
+        }
+    }
+    Ok(changes.into())
 }
 
 /// Removes documents in the same group as the change.

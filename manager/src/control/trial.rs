@@ -10,6 +10,7 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::{ConfigId, Document, DocumentId, Meta, NetworkId, SecretId, ServiceId, ServiceSpec};
 
 use super::View;
+use super::steps::hand_over;
 use crate::admission::refusal::to_control_error;
 use crate::admission::{addresses, networks, ports, routes, secrets, services};
 use crate::orchestrator::release::Cause;
@@ -64,6 +65,7 @@ fn admit(step: Step, new: u128, state: &State) -> Result<Group, ControlError> {
             return update(Cause::Rollback { has_completed }, id, at, spec);
         }
         Step::RemoveService(id) => return Ok(services::remove(&*find(id)?, state)),
+        Step::HandOverPorts { from, to } => return hand_over(&from, &to, state),
         Step::CreateNetwork(spec) => networks::create(NetworkId(new), spec, state)?,
         Step::RemoveNetwork(id) => networks::remove(&*networks::find(state, &id.to_string())?),
         Step::CreateSecret(spec) => secrets::create_secret(SecretId(new), spec)?,

@@ -167,6 +167,7 @@ impl Fake {
             }
             Step::RemoveDocument(id, _) => self.documents.retain(|_, found| found.id != id),
             Step::RemoveService(id) => self.services.retain(|_, found| found.id != id),
+            Step::HandOverPorts { .. } => unreachable!("no apply has this step"),
             Step::RemoveNetwork(id) => self.networks.retain(|found| found.id != id),
             Step::RemoveSecret(id) => self.secrets.retain(|found| found.id != id),
             Step::RemoveConfig(id) => self.configs.retain(|found| found.id != id),

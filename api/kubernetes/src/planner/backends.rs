@@ -10,7 +10,7 @@ use skep_proto::model::kube::backends::{Frontend, Location, WrittenAddress};
 use skep_proto::model::kube::namespace::{
     KubeService, NamedPort, Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, Workload,
 };
-use skep_proto::model::{Document, Labels};
+use skep_proto::model::{Document, Labels, route};
 
 use super::inputs::Inputs;
 use crate::types::pod::Pod;
@@ -147,7 +147,10 @@ impl Inputs<'_> {
         let documents =
             self.manifests.iter().filter(|(_, manifest)| manifest.is("Service")).map(|(document, _)| document);
         let needs_one = |document: &Document| match self.world.0.service_named(&holder_name(document)) {
-            Some(_) => self.world.holder_of(document).is_some(),
+            Some(holder) => {
+                self.world.holder_of(document).is_some()
+                    && (wanted.contains(document.name()) || route::has_any(&holder.spec.annotations.labels))
+            }
             None => wanted.contains(document.name()),
         };
         documents.filter(|one| needs_one(one)).map(|one| (one.name().to_owned(), holder_name(one))).collect()

@@ -31,18 +31,21 @@ impl Inputs<'_> {
         let pods = manifests.iter().filter(|(_, manifest)| manifest.is("Pod"));
         let uids = pods.filter_map(|(document, pod)| Some((pod.name.clone(), meta::uid((*document)?.id.0))));
         let has_ingress = manifests.iter().any(|(_, manifest)| manifest.is("Ingress"));
+        let (handovers, mut ports) = (self.handovers(), self.world.published_ports());
+        ports.extend(handovers.iter().map(|(port, handover)| (*port, handover.to.clone())));
         ClusterContext {
             routes: if has_ingress { routes(self.world) } else { Vec::new() },
             generations: self.generations.clone(),
             subnet: self.world.pod_subnet(),
             models: models.collect(),
-            ports: self.world.published_ports(),
+            ports,
             has_life_cycle: self.world.has_life_cycle(),
             gateway: gateway(self.world),
             lacks_filters: has_ingress && lacks_filters(self.world),
             names: names.collect(),
             uids: uids.collect(),
             holders: self.holders(),
+            port_holders: self.port_holders(&handovers),
             keepers: self.keepers(),
             ingress_classes: self.world.ingress_classes(),
             ..ClusterContext::default()

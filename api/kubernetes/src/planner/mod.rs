@@ -10,6 +10,7 @@ mod backends;
 mod claims;
 mod expiry;
 mod files;
+mod handover;
 mod inputs;
 mod known;
 mod manifest;
@@ -107,6 +108,7 @@ fn workloads_of(step: &Step, waiting: &[(String, DocumentId)]) -> Vec<DocumentId
         Step::Put(_)
         | Step::RemoveDocument(..)
         | Step::RemoveService(_)
+        | Step::HandOverPorts { .. }
         | Step::RemoveNetwork(_)
         | Step::RemoveSecret(_)
         | Step::RemoveConfig(_) => return Vec::new(),

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use skep_backend::stacks::{Draft, Step};
 use skep_proto::model::document::Stored;
+use skep_proto::model::kube::backends::Listener;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, Labels, Task};
@@ -67,6 +68,16 @@ impl Plan {
         let earlier = stored.as_ref().and_then(|stored| stored.read::<Namespace>().ok()).unwrap_or_default();
         let planned = BTreeSet::from_iter(namespace.workloads.iter().map(|workload| workload.service.clone()));
         let is_left = |name: &String| !planned.contains(name) && inputs.world.0.service_named(name).is_some();
+        // The ports of a deleted workload lead to their Service's backends until they are handed over.
+        for (before, frontend) in earlier.frontends().filter(|(_, one)| matches!(one.listener, Listener::Port(_))) {
+            if is_left(&frontend.owner)
+                && earlier.workloads.iter().any(|workload| workload.service == frontend.owner)
+                && let Some(service) = namespace.services.iter_mut().find(|service| service.name == before.name)
+                && !service.frontends.contains(frontend)
+            {
+                service.frontends.push(frontend.clone());
+            }
+        }
         namespace.workloads.extend(earlier.workloads.into_iter().filter(|workload| is_left(&workload.service)));
         if namespace == Namespace::default() {
             self.steps.extend(stored.map(|stored| Step::RemoveDocument(stored.id, stored.meta.version)));

@@ -103,6 +103,7 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let unused = holders.filter_map(|(_, (document, _))| inputs.world.holder_of(document));
     plan.steps.extend(unused.map(|holder| Step::RemoveService(holder.id)));
     plan.removals(inputs);
+    plan.hand_over(&inputs.handovers(), has_policies);
     plan
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use skep_proto::model::service::Protocol;
 
@@ -24,6 +24,16 @@ pub fn of_port(port: &Value) -> Option<NodePort> {
     let number =
         port["nodePort"].as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)?;
     Some((protocol(port), number))
+}
+
+/// The node ports of a Service, and the ports of a LoadBalancer.
+pub fn asked_by(service: &Value) -> Vec<NodePort> {
+    let mut all = of_service(service);
+    if service["spec"]["type"] == "LoadBalancer" {
+        let own = |port: &Value| of_port(&json!({"nodePort": port["port"], "protocol": port["protocol"]}));
+        all.extend(service["spec"]["ports"].as_array().into_iter().flatten().filter_map(own));
+    }
+    all
 }
 
 pub fn of_service(service: &Value) -> Vec<NodePort> {

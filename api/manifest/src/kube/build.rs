@@ -60,15 +60,13 @@ pub fn with_workloads(
     for workload in &objects.workloads {
         build.workload(workload, &mut selected, problems);
     }
-    for (_, service) in objects
-        .services
-        .iter()
-        .enumerate()
-        .filter(|(index, service)| !selected.contains(index) && service.external_name.is_empty())
+    for (index, service) in objects.services.iter().enumerate().filter(|(_, service)| service.external_name.is_empty())
     {
-        let text = format!("the Service {} selects no workload of the files", service.meta.name);
-        problems.warn_missing(service.meta.location, text);
-        build.holder(service);
+        if !selected.contains(&index) {
+            let text = format!("the Service {} selects no workload of the files", service.meta.name);
+            problems.warn_missing(service.meta.location, text);
+        }
+        build.holder(service, selected.contains(&index));
     }
     let Build { networks, uses, mut parts, pods, routes, frontends, .. } = build;
     parts.networks = networks.used.values().cloned().collect();
@@ -107,10 +105,18 @@ struct Build<'a> {
 }
 
 impl Build<'_> {
-    fn holder(&mut self, service: &Service) {
-        let Some(name) = self.objects.known.holders.get(&service.meta.name) else { return };
-        let routes = self.frontends(name, &[service], None);
-        self.parts.services.extend(frontends::holder(service, self.stack, name, routes));
+    fn holder(&mut self, service: &Service, has_workload: bool) {
+        let known = &self.objects.known;
+        if !has_workload && let Some(name) = known.holders.get(&service.meta.name) {
+            let routes = self.frontends(name, &[service], None);
+            self.parts.services.extend(frontends::holder(service, self.stack, name, routes, |_| true));
+        } else if let Some(name) = known.port_holders.get(&service.meta.name) {
+            let is_held = |port: &PortConfig| {
+                port.published.is_some_and(|number| known.ports.get(&(port.protocol, number)) == Some(name))
+            };
+            self.frontends.add_ports(service, name);
+            self.parts.services.extend(frontends::holder(service, self.stack, name, Labels::new(), is_held));
+        }
     }
 
     /// Gives `owner` the frontends of the Services. Returns the labels of its routes.

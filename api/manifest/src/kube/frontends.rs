@@ -63,8 +63,14 @@ pub fn kept<'a>(objects: &'a Objects, owner: &String, selecting: &[&Service]) ->
 }
 
 /// `None` if the Service has neither published ports nor routes.
-pub fn holder(service: &Service, stack: &str, name: &str, mut labels: Labels) -> Option<StackService> {
-    let ports = Vec::from_iter(service.ports.iter().flat_map(|port| {
+pub fn holder(
+    service: &Service,
+    stack: &str,
+    name: &str,
+    mut labels: Labels,
+    takes: impl Fn(&PortConfig) -> bool,
+) -> Option<StackService> {
+    let mut ports = Vec::from_iter(service.ports.iter().flat_map(|port| {
         service.published(port).into_iter().map(|published| PortConfig {
             name: port.name.clone(),
             protocol: port.protocol,
@@ -74,6 +80,7 @@ pub fn holder(service: &Service, stack: &str, name: &str, mut labels: Labels) ->
             address: None,
         })
     }));
+    ports.retain(takes);
     if ports.is_empty() && labels.is_empty() {
         return None;
     }

@@ -51,6 +51,8 @@ pub struct ClusterContext {
     /// For each Service that may have backends although it selects no template: the name of a service without tasks,
     /// which then holds its published ports and routes.
     pub holders: BTreeMap<String, String>,
+    /// For each Service whose holder exists or inherits a port: its name. It keeps its ports, whatever is selected.
+    pub port_holders: BTreeMap<String, String>,
     /// For each Service, the services that may have its published ports now. One keeps them when it is no longer
     /// selected, since a port is closed while it moves.
     pub keepers: BTreeMap<String, Vec<String>>,

@@ -81,3 +81,24 @@ async fn a_published_port_stays_where_it_is_when_the_selector_changes() {
     accepted(&mut fake, "DELETE", &format!("{services}/blue"), json!({})).await;
     assert_eq!(has_port(&fake), [false, true]);
 }
+
+#[tokio::test]
+async fn a_published_port_stays_with_its_service_when_its_workload_is_deleted() {
+    let (mut fake, services, deployments) =
+        (shop().await, collection(known("Service")), collection(known("Deployment")));
+    fake.add_pod_network();
+    for name in ["site", "pending"] {
+        accepted(&mut fake, "POST", &deployments, example(known("Deployment"), name)).await;
+        let spec = json!({"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 8000}]});
+        accepted(&mut fake, "POST", &services, json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+    let holder =
+        |fake: &Fake| fake.world().published_ports().into_iter().find(|((_, number), _)| *number == 8000).unwrap().1;
+    accepted(&mut fake, "DELETE", &format!("{deployments}/site"), json!({})).await;
+    assert!(fake.service("shop_site").is_none());
+    assert_eq!(holder(&fake), "shop_site_service");
+    accepted(&mut fake, "POST", &deployments, example(known("Deployment"), "site")).await;
+    assert_eq!(holder(&fake), "shop_site_service");
+    accepted(&mut fake, "DELETE", &format!("{services}/site"), json!({})).await;
+    assert_eq!(holder(&fake), "shop_pending");
+}
