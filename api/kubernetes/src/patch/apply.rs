@@ -99,7 +99,9 @@ pub fn apply(
     let kept: BTreeSet<&[String]> =
         owners.iter().flat_map(|owner| &owner.paths).chain(&wanted).map(Vec::as_slice).collect();
     // A list item that this manager owned is removed whole, including fields that others set in it.
-    fields::remove(layout, &mut object, &fields::to_tree(before.iter().filter(|path| !has_below(&kept, path))));
+    let dropped = before.iter().filter(|path| !has_below(&kept, path));
+    let dropped = Paths::from_iter(dropped.map(|path| fields::dropped_with(layout, &kept, path).to_vec()));
+    fields::remove(layout, &mut object, &fields::to_tree(dropped.iter()));
     owners.insert(own.unwrap_or(0), Owner::new(manager, true, wanted));
     write_owners(&mut object, &owners);
     Ok(Ok(object))

@@ -158,6 +158,23 @@ pub fn has_below<'a>(paths: &BTreeSet<&'a [String]>, path: &'a [String]) -> bool
     paths.range(path..).next().is_some_and(|next| next.starts_with(path))
 }
 
+/// What an apply removes when it drops a field: its outermost declared parent of which nothing is kept, since that has
+/// only defaults left. Top-level fields stay, and so do the labels and annotations that the server has written.
+pub fn dropped_with<'a>(mut layout: Layout<'_>, kept: &BTreeSet<&'a [String]>, path: &'a [String]) -> &'a [String] {
+    for (depth, step) in path.iter().enumerate() {
+        let name = step.strip_prefix("f:");
+        if depth > 0
+            && path[0] != "f:metadata"
+            && name.is_some_and(|name| layout.declares(name))
+            && !has_below(kept, &path[..=depth])
+        {
+            return &path[..=depth];
+        }
+        layout = name.map_or(layout.item(), |name| layout.field(name));
+    }
+    path
+}
+
 pub fn is_item_itself(path: &[String]) -> bool {
     path.last().is_some_and(|step| step == ".")
 }

@@ -40,6 +40,15 @@ impl<'a> Layout<'a> {
         found.unwrap_or(Self::Unknown)
     }
 
+    /// Whether the schema declares this field, as opposed to a key of a map.
+    pub fn declares(self, name: &str) -> bool {
+        match self {
+            Self::Message(_) | Self::Builtin(Shape::Message(_), _) => true,
+            Self::Custom(schema) => schema.properties.contains_key(name),
+            Self::Builtin(..) | Self::Unknown => false,
+        }
+    }
+
     pub fn item(self) -> Self {
         match self {
             Self::Builtin(Shape::List(items), marks) => Self::Builtin(items, marks),

@@ -256,3 +256,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_dropped_probe_takes_its_defaults_along() {
+    let with = |container: Value| json!({"metadata": {}, "spec": {"template": {"spec": {"containers": [container]}}}});
+    let mut live =
+        apply(None, &with(json!({"name": "a", "readinessProbe": {"httpGet": {"port": 80}}})), "one", false).unwrap();
+    live["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]["scheme"] = json!("HTTP");
+    let plain = with(json!({"name": "a"}));
+    assert_eq!(apply(Some(&live), &plain, "one", false).unwrap()["spec"], plain["spec"]);
+}

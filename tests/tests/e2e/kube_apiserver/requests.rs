@@ -116,7 +116,7 @@ impl Request {
 /// Whether the request is wrong in two ways, which the servers check in different orders.
 pub fn is_wrong_twice(ours: &Value, theirs: &Value) -> bool {
     (ours[0] == 409 && (*theirs == INVALID || theirs[0] == 403))
-        || (*ours == INVALID && theirs[0] == 409)
+        || (*ours == INVALID && (theirs[0] == 409 || theirs[0] == 403))
         || (ours[0] == 403 && *theirs == INVALID)
 }
 
