@@ -1,6 +1,7 @@
 //! Entry points for `tests/fuzz`. None panics, and each has bounded work for any input.
 
-use serde_json::Value;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
 
 use crate::kinds::known;
 use crate::patch::{self, FieldManager, Layout, Rules};
@@ -60,4 +61,15 @@ pub fn spdy(bytes: &[u8]) {
         while streams.recv().await.is_some() {}
     });
     tokio::runtime::Builder::new_current_thread().build().expect("it needs no resources").block_on(connection);
+}
+
+/// Reads the answer of a webhook about a Deployment. A patch may be given as JSON, which mutates better than base64.
+pub fn webhook(bytes: &[u8]) {
+    let Ok(mut answer) = request::parse(bytes, "") else { return };
+    if let Some(patch @ Value::Array(_)) = answer.pointer_mut("/response/patch") {
+        *patch = BASE64_STANDARD.encode(patch.to_string()).into();
+    }
+    let object = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a"}, "spec": {}});
+    crate::webhook::admission::exercise(known("Deployment"), object.clone(), &answer);
+    crate::webhook::conversion::exercise(known("Deployment"), object, &answer);
 }

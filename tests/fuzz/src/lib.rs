@@ -34,6 +34,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "kubernetes-body", check: kubernetes::body, seeds: seeds::body },
     Target { name: "patch", check: kubernetes::patch, seeds: seeds::patch },
     Target { name: "custom-resource", check: kubernetes::custom_resource, seeds: seeds::custom_resource },
+    Target { name: "webhook", check: kubernetes::webhook, seeds: seeds::webhook },
     Target { name: "selector", check: kubernetes::selector, seeds: seeds::selector },
     Target { name: "spdy", check: kubernetes::spdy, seeds: seeds::spdy },
     Target { name: "tar", check: archive::check, seeds: archive::seeds },

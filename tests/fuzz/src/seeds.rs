@@ -71,6 +71,15 @@ pub fn patch() -> Seeds {
     ])
 }
 
+pub fn webhook() -> Seeds {
+    texts(&[
+        r#"{"response":{"allowed":true,"patchType":"JSONPatch","warnings":["w"],"status":{"code":403,"reason":"Invalid"},
+            "patch":[{"op":"add","path":"/spec/template","value":{"spec":{"containers":[{"name":"a"}]}}}]}}"#,
+        r#"{"response":{"result":{"status":"Success"},"convertedObjects":[{"apiVersion":"apps/v1","kind":"Deployment",
+            "metadata":{"name":"a","labels":{"b":"c"}}}]}}"#,
+    ])
+}
+
 pub fn custom_resource() -> Seeds {
     texts(&[r#"[{"type":"object","required":["a"],"properties":{"a":{"type":"array","x-kubernetes-list-type":"set",
         "items":{"type":"string","pattern":"^[\\w-.]{1,3}$","format":"duration"}},"b":{"type":"number","default":1,"multipleOf":0.5}},

@@ -318,3 +318,12 @@ fn apply_patch(patch: &str, object: &mut Value) -> Result<bool, String> {
 fn internal(text: String) -> Refusal {
     Refusal::new(500, "InternalError", format!("Internal error occurred: {text}"))
 }
+
+/// Treats an answer as that of a mutating webhook, for the fuzzer.
+pub fn exercise(kind: &Kind, mut object: Value, answer: &Value) {
+    let Ok(response) = Response::read(&Value::Null, answer, true) else { return };
+    if apply_patch(&response.patch, &mut object) == Ok(true) {
+        let _ = crate::write::normalise(kind, &mut object);
+    }
+    let _ = response.status.denial("fuzz");
+}

@@ -134,3 +134,8 @@ impl Response {
         self.converted_objects.into_iter().zip(sent).map(check).collect()
     }
 }
+
+/// Treats an answer as that of a conversion webhook, for the fuzzer.
+pub fn exercise(kind: &Kind, object: Value, answer: &Value) {
+    let _ = super::response::<Response>(&Value::Null, answer).and_then(|response| response.objects(kind, vec![object]));
+}
