@@ -36,18 +36,7 @@ pub fn is_unprintable(c: char) -> bool {
 /// The characters that must be inserted, removed, replaced or swapped with their neighbour to get one text from the
 /// other (optimal string alignment). The cost is the product of their lengths.
 pub fn distance(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().collect(), b.chars().collect());
-    let (mut older, mut last): (Vec<usize>, Vec<usize>) = (Vec::new(), (0..=b.len()).collect());
-    for i in 0..a.len() {
-        let mut row = vec![i + 1];
-        for j in 0..b.len() {
-            let edited = (last[j] + usize::from(a[i] != b[j])).min(last[j + 1] + 1).min(row[j] + 1);
-            let is_swapped = i > 0 && j > 0 && a[i] == b[j - 1] && a[i - 1] == b[j];
-            row.push(if is_swapped { edited.min(older[j - 1] + 1) } else { edited });
-        }
-        older = std::mem::replace(&mut last, row);
-    }
-    last[b.len()]
+    strsim::osa_distance(a, b)
 }
 
 /// Whether a terminal interprets a character, or YAML allows it only as an escape (YAML 1.2, 5.1 and 5.4).

@@ -61,17 +61,7 @@ pub fn nearest<'a>(word: &str, options: impl IntoIterator<Item = &'a str>) -> Op
         if name.len().abs_diff(word.len()) > 2 || word.len() > 64 {
             return 3;
         }
-        // Levenshtein's, row by row.
-        let mut row: Vec<usize> = (0..=name.len()).collect();
-        for (i, a) in word.bytes().enumerate() {
-            let mut above = std::mem::replace(&mut row[0], i + 1);
-            for (j, b) in name.bytes().enumerate() {
-                let changed = above + usize::from(a != b);
-                above = row[j + 1];
-                row[j + 1] = changed.min(above + 1).min(row[j] + 1);
-            }
-        }
-        row[name.len()]
+        strsim::levenshtein(word, name)
     };
     let ranked = options.into_iter().map(|name| (distance(name), name));
     ranked.min_by_key(|(distance, _)| *distance).filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)

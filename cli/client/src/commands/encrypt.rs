@@ -41,10 +41,10 @@ pub async fn run(flags: EncryptFlags, client: &Client) -> anyhow::Result<()> {
     let output =
         flags.output.unwrap_or_else(|| if is_stream(&file) { file.clone() } else { file.with_added_extension("age") });
     if is_stream(&output) {
-        print!("{}", recipient.encrypt(&plain));
+        print!("{}", recipient.encrypt(&plain)?);
         return Ok(());
     }
-    std::fs::write(&output, recipient.encrypt(&plain)).with_context(|| format!("writing {}", output.display()))?;
+    std::fs::write(&output, recipient.encrypt(&plain)?).with_context(|| format!("writing {}", output.display()))?;
     println!("{}", output.display());
     Ok(())
 }

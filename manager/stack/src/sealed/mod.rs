@@ -16,7 +16,6 @@ use skep_proto::model::FileKind;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::SealingKey;
 use skep_proto::model::repository::Confidential;
-use x25519_dalek::{PublicKey, StaticSecret};
 
 use crate::{Request, StackError};
 use age::{AgeError, Encrypted};
@@ -37,13 +36,15 @@ pub struct Recipient {
 }
 
 impl Recipient {
-    fn new(stack: &str, identity: &StaticSecret) -> Self {
-        let key = PublicKey::from(identity);
-        Self { stack: stack.to_owned(), recipient: age::recipient(&key), key: key.to_bytes() }
+    fn new(stack: &str, identity: &age::Key) -> Self {
+        let key = age::public_key(identity);
+        Self { stack: stack.to_owned(), recipient: age::recipient(&key), key }
     }
 
-    pub fn encrypt(&self, plain: &[u8]) -> String {
-        age::encrypt(plain, &self.key.into(), &[NOTE, &self.stack])
+    /// # Errors
+    /// If the key is not valid.
+    pub fn encrypt(&self, plain: &[u8]) -> std::io::Result<String> {
+        age::encrypt(plain, &self.key, (NOTE, &self.stack))
     }
 }
 
@@ -65,8 +66,8 @@ pub async fn recipient(control: &dyn ControlPlane, stack: &str) -> Result<Recipi
     Ok(Recipient::new(stack, &identity(&key, stack)))
 }
 
-fn identity(key: &SealingKey, stack: &str) -> StaticSecret {
-    age::derive(key.key.0.as_bytes(), stack.as_bytes(), b"skep stack").into()
+fn identity(key: &SealingKey, stack: &str) -> age::Key {
+    age::derive(key.key.0.as_bytes(), stack.as_bytes(), b"skep stack")
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -92,7 +93,7 @@ pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
             continue;
         }
         let parsed = Encrypted::parse(content);
-        let meant = parsed.as_ref().ok().and_then(|file| file.note(NOTE)?.first().cloned());
+        let meant = parsed.as_ref().ok().and_then(|file| file.note(NOTE));
         let plain = parsed.and_then(|parsed| match &key {
             Some(Ok(key)) => parsed.decrypt(&identity(key, stack)),
             Some(Err(_)) | None => Err(AgeError::NotRecipient),

@@ -13,13 +13,16 @@ use super::*;
 use crate::messages::{Base64, FileContent};
 
 /// The identity of the example in age's specification.
-fn example() -> StaticSecret {
-    [0x42; 32].into()
+fn example() -> age::Key {
+    [0x42; 32]
 }
 
 #[test]
 fn the_recipient_is_that_of_the_specification() {
-    assert_eq!(age::recipient(&(&example()).into()), "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj");
+    assert_eq!(
+        age::recipient(&age::public_key(&example())),
+        "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj"
+    );
 }
 
 /// Written by age 1.1.1 for that recipient.
@@ -59,7 +62,8 @@ impl Disk for Commit {
 fn variables_come_from_encrypted_files_and_from_the_stack_and_no_error_quotes_them() {
     let mut world = World::new(&["m1"]);
     world.documents.push(Arc::new(Draft::create("", KEY, &key("this")).into_document()));
-    let sealed = |stack, text: &str| Recipient::new(stack, &identity(&key("this"), stack)).encrypt(text.as_bytes());
+    let sealed =
+        |stack, text: &str| Recipient::new(stack, &identity(&key("this"), stack)).encrypt(text.as_bytes()).unwrap();
     let read = |keys: &str, (name, content), stored: Option<&str>| {
         let mut vault = Vault::of(&world, "shop").unwrap();
         vault.variables.extend(stored.map(|value| ("A".to_owned(), value.to_owned())));
@@ -91,7 +95,7 @@ fn variables_come_from_encrypted_files_and_from_the_stack_and_no_error_quotes_th
 fn content_of_any_length_survives() {
     for length in [0, 1, 65_535, 65_536, 65_537, 131_072] {
         let plain = vec![7; length];
-        let file = Recipient::new("shop", &example()).encrypt(&plain);
+        let file = Recipient::new("shop", &example()).encrypt(&plain).unwrap();
         assert_eq!(Encrypted::parse(file.as_bytes()).unwrap().decrypt(&example()), Ok(plain));
     }
 }
@@ -115,7 +119,7 @@ fn key(cluster: &str) -> SealingKey {
 
 #[test]
 fn only_its_cluster_opens_a_secret_and_only_for_its_stack() {
-    let of = |cluster| Recipient::new("shop", &identity(&key(cluster), "shop")).encrypt(b"hunter2");
+    let of = |cluster| Recipient::new("shop", &identity(&key(cluster), "shop")).encrypt(b"hunter2").unwrap();
     assert_eq!(opened("shop", FileKind::Secret, &of("this")), "hunter2");
     assert_eq!(opened("shop", FileKind::Secret, "plain"), "plain");
     for (stack, kind, file, reason) in [
@@ -135,7 +139,7 @@ proptest! {
     #[test]
     fn a_changed_or_cut_file_is_never_opened(at in 0..230_usize, byte: u8, is_cut: bool) {
         use base64::Engine;
-        let armored = Recipient::new("shop", &example()).encrypt(b"a password of some length");
+        let armored = Recipient::new("shop", &example()).encrypt(b"a password of some length").unwrap();
         let text: String = armored.lines().filter(|line| !line.starts_with('-')).collect();
         let mut file = base64::prelude::BASE64_STANDARD.decode(text).unwrap();
         prop_assume!(file[at] != byte);

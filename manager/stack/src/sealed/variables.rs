@@ -34,7 +34,7 @@ impl Vault {
         let key = state.document(&Kind::SealingKey.path("", super::KEY)).and_then(|key| key.read::<SealingKey>().ok());
         Ok(Self {
             variables: state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)).collect(),
-            identity: key.map(|key| super::identity(&key, stack).to_bytes()),
+            identity: key.map(|key| super::identity(&key, stack)),
         })
     }
 
@@ -57,7 +57,7 @@ impl Vault {
         if !age::is_age(&content) {
             return Ok(VariableFile { content, is_secret: false, added });
         }
-        let open = |file: Encrypted| file.decrypt(&self.identity.ok_or(AgeError::NotRecipient)?.into());
+        let open = |file: Encrypted| file.decrypt(&self.identity.ok_or(AgeError::NotRecipient)?);
         match Encrypted::parse(&content).and_then(open) {
             Ok(content) => Ok(VariableFile { content, is_secret: true, added }),
             // It is that of another stack from the same repository.
