@@ -6,6 +6,7 @@
 mod access;
 mod api_version;
 mod client_socket;
+mod closable;
 mod connection_slots;
 mod error;
 mod extract;

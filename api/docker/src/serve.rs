@@ -22,6 +22,7 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots, Counted};
 use super::listener::{self, Accepted, Listener};
 use super::peer::Peer;
 use super::request_body::RequestBody;
+use crate::closable::{Closable, Closer};
 
 /// Time limit for the headers of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -137,12 +138,12 @@ async fn serve_client(accepted: Accepted, slot: ConnectionSlot, router: Router, 
     match accepted {
         Accepted::Unix(stream) => {
             let peer = Peer::unix(&stream);
-            until_end(Counted::new(ClientSocket::new(stream), slot), router, peer, ends).await;
+            until_end(Counted::new(ClientSocket::new(stream), slot), router, (peer, None), ends).await;
         }
         Accepted::Tcp(stream) => {
             if listener::prepare(&stream).is_ok() {
                 let peer = Peer::tcp(&stream);
-                until_end(Counted::new(ClientSocket::new(stream), slot), router, peer, ends).await;
+                until_end(Counted::new(ClientSocket::new(stream), slot), router, (peer, None), ends).await;
             }
         }
         Accepted::Tls(stream, client, settings) => {
@@ -152,7 +153,10 @@ async fn serve_client(accepted: Accepted, slot: ConnectionSlot, router: Router, 
                 () = ends.stop.cancelled() => return,
             };
             match handshake {
-                Ok(stream) => until_end(Counted::new(stream, slot), router, peer, ends).await,
+                Ok(stream) => {
+                    let (stream, closer) = Closable::new(stream);
+                    until_end(Counted::new(stream, slot), router, (peer, Some(closer)), ends).await;
+                }
                 Err(error) => tracing::info!(%client, %error, "a client of the API was refused"),
             }
         }
@@ -162,10 +166,10 @@ async fn serve_client(accepted: Accepted, slot: ConnectionSlot, router: Router, 
 async fn until_end(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     router: Router,
-    peer: Option<Peer>,
+    client: Client,
     ends: Ends,
 ) {
-    let mut connection = std::pin::pin!(connection(stream, router, peer));
+    let mut connection = std::pin::pin!(connection(stream, router, client));
     let result = tokio::select! {
         result = connection.as_mut() => result,
         () = ends.stop.cancelled() => {
@@ -190,15 +194,17 @@ pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     router: Router,
 ) -> Result<(), hyper::Error> {
-    connection(stream, router, None).await
+    connection(stream, router, (None, None)).await
 }
 
+/// The extensions of the requests of a connection. Tokens come only over TLS, so only that can be closed.
+type Client = (Option<Peer>, Option<Closer>);
 type Answer = std::pin::Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>> + Send>>;
 
 fn connection<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     stream: S,
     router: Router,
-    peer: Option<Peer>,
+    client: Client,
 ) -> hyper::server::conn::http1::UpgradeableConnection<
     TokioIo<S>,
     impl hyper::service::Service<
@@ -209,11 +215,14 @@ fn connection<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     >,
 > {
     let service = service_fn(move |request: http::Request<Incoming>| -> Answer {
-        let (router, peer) = (router.clone(), peer.clone());
+        let (router, (peer, closer)) = (router.clone(), client.clone());
         Box::pin(async move {
             let mut request = request.map(|body| Body::new(RequestBody::new(body)));
             if let Some(peer) = peer {
                 request.extensions_mut().insert(peer);
+            }
+            if let Some(closer) = closer {
+                request.extensions_mut().insert(closer);
             }
             router.oneshot(request).await
         })

@@ -1,8 +1,10 @@
 //! The Docker API with tokens: a role's, and one that is limited to a stack.
 #![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
-use std::process::Command;
+use std::io::{Read, Write};
+use std::process::{Command, Stdio};
 
+use anyhow::Context;
 use skep_tests::{Lab, eventually, images};
 
 const BLOG: &str = "
@@ -59,6 +61,16 @@ const REFUSED: [(&str, &str, &str); 28] = [
     ),
 ];
 
+/// `program` is the variable that names it, and `folder` has `ca.pem`.
+fn client(lab: &Lab, folder: &std::path::Path, program: &str, words: &str, token: &str) -> Command {
+    let mut command = Command::new(std::env::var(program).unwrap());
+    command.args(words.split(' ')).env("DOCKER_CONFIG", folder).env_remove("DOCKER_CONTEXT");
+    command.env("DOCKER_HOST", format!("tcp://{}:7443", lab.address("m1"))).current_dir(folder);
+    command.env("DOCKER_TLS_VERIFY", "1").env("DOCKER_CERT_PATH", folder).env("SKEP_TOKEN", token);
+    command.env("DOCKER_CUSTOM_HEADERS", format!("Authorization=Bearer {token}"));
+    command
+}
+
 /// What a command prints, also when it fails.
 fn said(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -73,13 +85,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
     write("ca.pem", &lab.skep("m1", "swarm ca").unwrap());
-    let with = |program: &str, words: &str, token: &str| {
-        let mut command = Command::new(std::env::var(program).unwrap());
-        command.args(words.split(' ')).env("DOCKER_CONFIG", folder.path()).env_remove("DOCKER_CONTEXT");
-        command.env("DOCKER_HOST", format!("tcp://{}:7443", lab.address("m1"))).current_dir(&folder);
-        command.env("DOCKER_TLS_VERIFY", "1").env("DOCKER_CERT_PATH", folder.path()).env("SKEP_TOKEN", token);
-        said(command.env("DOCKER_CUSTOM_HEADERS", format!("Authorization=Bearer {token}")))
-    };
+    let with = |program: &str, words: &str, token: &str| said(&mut client(&lab, folder.path(), program, words, token));
     let create = |words: &str| lab.skep("m1", &format!("token create {words}")).unwrap().trim().to_owned();
     let (admin, viewer, ci) = (create("admin --role admin"), create("viewer"), create("ci --stack shop"));
     let skep = |token: &str, words: &str| with("SKEP", words, token);
@@ -172,6 +178,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     shows(&ci, "apply -f shop.yml --stack shop", "capabilities");
     lab.skep("m1", "token rm ci").unwrap();
     shows(&ci, "service ls", "valid token");
+    a_removed_token_ends_its_exec(&lab, |words| client(&lab, folder.path(), "SKEP", words, &admin));
 }
 
 /// Each argument runs a command with its token.
@@ -185,4 +192,15 @@ fn history_is_limited(ci: impl Fn(&str) -> String, viewer: impl Fn(&str) -> Stri
     shows(viewer("changes shop_web"), "create");
     let own = ci("stack logs shop");
     assert!(own.contains("| one\n") && !own.contains("@m1"), "{own}");
+}
+
+/// `client` makes a command with the admin's token.
+fn a_removed_token_ends_its_exec(lab: &Lab, client: impl Fn(&str) -> Command) {
+    lab.docker("m1", "run -d --init --name shell busybox:test sleep 600").unwrap();
+    let mut exec = client("exec -i shell cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    exec.stdin.as_mut().unwrap().write_all(b"open").unwrap();
+    exec.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    lab.skep("m1", "token rm admin").unwrap();
+    eventually("the exec ends", || exec.try_wait()?.map(drop).context("it is open"));
+    assert!(!exec.wait().unwrap().success());
 }

@@ -14,6 +14,7 @@ use tower::ServiceExt;
 
 use super::{limited, read_only};
 use crate::api_version::split_version;
+use crate::closable::Closer;
 use crate::error::ApiError;
 use crate::peer::Peer;
 use crate::routes::follows::HOOKS;
@@ -66,6 +67,7 @@ async fn answer(
         None => find(&*control.current_state().await?).ok_or_else(refusal)?,
     };
     request.extensions_mut().insert(Peer::token(&token.name));
+    let closer = request.extensions_mut().remove::<Closer>();
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
             limited::answer(api, &*control, (&token.name, StackLimit::of_token(token.stacks)), request).await?
@@ -73,6 +75,9 @@ async fn answer(
         Role::Admin => api.oneshot(request).await.into_response(),
         Role::Operator | Role::Viewer => viewers.oneshot(request).await.into_response(),
     };
+    if let (Some(closer), http::StatusCode::SWITCHING_PROTOCOLS) = (closer, response.status()) {
+        skep_io::task::spawn(closer.close_after(credential.clone().ended()));
+    }
     Ok(response.map(|body| match body.size_hint().exact() {
         Some(_) => body,
         None => Body::from_stream(credential.limit(body.into_data_stream())),
