@@ -16,6 +16,7 @@ pub struct Pebble {
     dir: TempDir,
     /// Where its name server takes changes.
     names: String,
+    management: String,
 }
 
 impl Pebble {
@@ -56,7 +57,7 @@ impl Pebble {
             start("pebble-challtestsrv", &format!("-dns01 {dns} -management {names} {only_dns}")),
             start("pebble", &format!("-config config.json -strict -dnsserver {}", name_server.unwrap_or(&dns))),
         ];
-        let this = Self { processes, dir, names };
+        let this = Self { processes, dir, names, management: management.clone() };
         let root = format!("https://{management}/roots/0");
         eventually("Pebble has its root", || this.curl(&["--cacert", "own.pem", "-o", "root.pem", &root]));
         let own = this.dir.path().join("own.pem");
@@ -77,6 +78,16 @@ impl Pebble {
         for change in ["clear-a", "add-a"] {
             eventually("the name changes", || self.curl(&["-d", &record, &format!("http://{}/{change}", self.names)]));
         }
+    }
+
+    /// `Valid` or `Revoked`, for the certificate with this serial number.
+    ///
+    /// # Errors
+    /// If it has issued none.
+    pub fn status(&self, serial: &str) -> anyhow::Result<String> {
+        let url = format!("https://{}/cert-status-by-serial/{}", self.management, serial.trim().replace(':', ""));
+        let answer = Command::new("curl").args(["-sk", "--noproxy", "*", &url]).output()?.stdout;
+        Ok(serde_json::from_slice::<serde_json::Value>(&answer)?["Status"].as_str().unwrap_or_default().to_owned())
     }
 
     /// How often its log has this text.

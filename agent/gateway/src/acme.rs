@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use instant_acme::{
     AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, HttpClient,
-    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
+    Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy, RevocationReason, RevocationRequest,
 };
 use skep_backend::authority::{Account, Authority, AuthorityError, Window};
 use skep_proto::model::Timestamp;
@@ -144,6 +144,20 @@ impl Authority for Acme {
             }
             Err(Error::Unsupported(_)) => Ok(None),
             Err(error) => Err(http.explain(error)),
+        }
+    }
+
+    async fn revoke(&self, account: &Account<'_>, chain: &str) -> Result<(), AuthorityError> {
+        let ((http, own), chain) = (open(account).await?, skep_identity::pem::certificates(chain).map_err(refused)?);
+        let Some(certificate) = chain.first() else { return Ok(()) };
+        // An authority may accept the reason `keyCompromise` only in a request that the leaked key has signed.
+        match own.revoke(&RevocationRequest { certificate, reason: Some(RevocationReason::Superseded) }).await {
+            Err(Error::Api(problem))
+                if problem.r#type.as_ref().is_some_and(|kind| kind.ends_with(":alreadyRevoked")) =>
+            {
+                Ok(())
+            }
+            outcome => outcome.map_err(|error| http.explain(error)),
         }
     }
 

@@ -30,6 +30,8 @@ pub trait Authority: Send + Sync + 'static {
     /// When to renew a certificate (RFC 9773); `None` if the authority does not say.
     async fn window(&self, account: &Account<'_>, pem: &str) -> Result<Option<Window>, AuthorityError>;
 
+    /// Revokes the first certificate of a chain. It can be repeated.
+    async fn revoke(&self, account: &Account<'_>, chain: &str) -> Result<(), AuthorityError>;
     /// The addresses of a host, sorted; none if it does not resolve.
     async fn look_up(&self, host: &str) -> Vec<IpAddr>;
 }

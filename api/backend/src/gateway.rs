@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use skep_proto::model::ServiceSpec;
+use skep_proto::model::certificate::Renewal;
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{GatewaySettings, LETS_ENCRYPT, RouteStatus};
 use skep_proto::model::route::{self, Tls};
@@ -17,6 +18,8 @@ pub trait Routes: Send + Sync {
     /// Opens a path that the guarded route of a removed service keeps closed. `address` is as in [`RouteStatus::route`].
     async fn remove_route(&self, address: &str) -> Result<(), ControlError>;
 
+    /// Returns the hosts whose certificates are now due.
+    async fn renew_certificates(&self, renewal: Renewal) -> Result<Vec<String>, ControlError>;
     /// Ends the pause after a failed order of the host's certificate.
     async fn retry_certificate(&self, host: &str) -> Result<(), ControlError>;
 

@@ -3,7 +3,9 @@
 use async_trait::async_trait;
 use skep_backend::ControlError;
 use skep_backend::gateway::Routes;
+use skep_proto::model::certificate::Renewal;
 use skep_proto::model::document::Kind;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, canary};
@@ -28,6 +30,27 @@ impl Routes for Control {
 
     async fn remove_route(&self, address: &str) -> Result<(), ControlError> {
         self.change_latest(|state| crate::admission::routes::open(address, state).map(Some)).await
+    }
+
+    async fn renew_certificates(&self, Renewal { mut hosts, revoke }: Renewal) -> Result<Vec<String>, ControlError> {
+        let state = self.read().await?;
+        if revoke && !state.supports(Feature::Revocations) {
+            return Err(ControlError::FailedPrecondition("upgrade all managers before you revoke certificates".into()));
+        }
+        if hosts.is_empty() {
+            let records = state.documents().named_with_prefix(Kind::Certificate.resource());
+            hosts.extend(records.map(|record| record.name().to_owned()));
+        }
+        let hasten = |state: &crate::store::State, host: &str| {
+            gateway::renewal::hasten(state, &host.to_ascii_lowercase(), revoke)
+                .map_err(ControlError::FailedPrecondition)
+        };
+        // A misspelt host changes none of the others.
+        hosts.iter().try_for_each(|host| hasten(&state, host).map(drop))?;
+        for host in &hosts {
+            self.change_latest(|state| Ok(Some(Change::update(&hasten(state, host)?)))).await?;
+        }
+        Ok(hosts)
     }
 
     async fn retry_certificate(&self, host: &str) -> Result<(), ControlError> {

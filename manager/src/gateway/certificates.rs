@@ -100,6 +100,10 @@ impl Parts {
                 (self.delivered)(stored?.meta.version.0).await;
                 self.finish(&settings, host, &mut record).await
             }
+            Step::Revoke => {
+                (self.delivered)(stored?.meta.version.0).await;
+                self.revoke(&settings, &mut record).await
+            }
             Step::AskWindow => {
                 self.ask_window(&settings, &mut record).await;
                 Ok(())
@@ -163,6 +167,18 @@ impl Parts {
         Ok(())
     }
 
+    async fn revoke(&self, settings: &GatewaySettings, record: &mut CertificateRecord) -> Result<(), AuthorityError> {
+        let account = self.account(settings).await?;
+        record.leaked.retain(|chain| super::pem::validity(chain).is_some_and(|(_, end)| (self.clock)() < end));
+        while let Some(chain) = record.leaked.last() {
+            let outcome = self.authority.revoke(&account, chain).await;
+            outcome.map_err(|why| AuthorityError::Refused(format!("the former certificate is not revoked: {why}")))?;
+            record.leaked.pop();
+        }
+        record.failure = None;
+        Ok(())
+    }
+
     /// A failure changes nothing but the time of the next question.
     async fn ask_window(&self, settings: &GatewaySettings, record: &mut CertificateRecord) {
         let asked = async { self.authority.window(&self.account(settings).await?, &record.pem.0).await }.await;
@@ -214,9 +230,12 @@ impl Parts {
     }
 }
 
-/// See [`renewal::retry`]. Other changes of a record are this reconciler's own.
+/// See [`renewal::retry`] and [`renewal::hasten`]. Other changes of a record are this reconciler's own.
 fn is_retried(document: &Document) -> bool {
-    document.read().is_ok_and(|record: CertificateRecord| record.failure.is_some_and(|last| last.retry_at.0 == 0))
+    document.read().is_ok_and(|record: CertificateRecord| match record.failure {
+        Some(last) => last.retry_at.0 == 0,
+        None => record.renew_at.0 == 0 && record.order.is_none(),
+    })
 }
 
 fn account_path(settings: &GatewaySettings) -> String {

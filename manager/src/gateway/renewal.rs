@@ -34,6 +34,7 @@ pub enum Step {
     AskWindow,
     /// An order is tried early if the host's addresses have changed.
     LookUp,
+    Revoke,
 }
 
 pub fn record(state: &State, host: &str) -> Result<Option<CertificateRecord>, Unreadable> {
@@ -46,7 +47,20 @@ pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
     let settings = state.gateway();
     let record = stored.clone().unwrap_or_default();
     let is_good = |issuer: &str| !record.pem.0.is_empty() && record.issuer == issuer && now < record.renew_at;
-    match super::source(state, host) {
+    let source = super::source(state, host);
+    if !record.leaked.is_empty() {
+        let is_replaced = match source {
+            Tls::Acme => is_good(&settings.acme_directory),
+            Tls::Internal => is_good(&own_issuer(state)),
+            Tls::None | Tls::Secret { .. } => true,
+        };
+        match record.failure.as_ref().map(|failure| failure.retry_at) {
+            _ if !is_replaced => {}
+            Some(at) if now < at => return Step::Rest(Some(at)),
+            Some(_) | None => return Step::Revoke,
+        }
+    }
+    match source {
         Tls::Internal if is_good(&own_issuer(state)) => Step::Rest(Some(record.renew_at)),
         Tls::Internal => Step::Sign,
         Tls::Acme => {
@@ -87,6 +101,21 @@ pub fn retry(state: &State, host: &str) -> Result<Document, String> {
         return Err(format!("the authority limits orders for {host}: skep tries again in {minutes} minutes"));
     }
     failure.retry_at = Timestamp(0);
+    Ok(Document { content: record.content(), ..(**stored).clone() })
+}
+
+/// The host's record with its renewal due. The present certificate is served until the next one is issued.
+pub fn hasten(state: &State, host: &str, revoke: bool) -> Result<Document, String> {
+    let none = || format!("the cluster has issued or ordered no certificate for {host}: see `skep route ls`");
+    let stored = state.documents().named(&Kind::Certificate.path("", host)).ok_or_else(none)?;
+    let mut record: CertificateRecord = stored.read().map_err(|error| error.to_string())?;
+    if revoke && record.issuer.starts_with("https://") {
+        let chain = skep_identity::pem::certificates(&record.pem.0).map_err(|error| error.to_string())?;
+        record.leaked.push(skep_identity::pem::encode_certificates(&chain));
+        record.leaked.dedup();
+    }
+    record.renew_at = Timestamp(0);
+    record.failure.take_if(|failure| !failure.is_limited);
     Ok(Document { content: record.content(), ..(**stored).clone() })
 }
 

@@ -35,6 +35,19 @@ pub struct CertificateRecord {
     /// The next order uses TLS-ALPN-01, not HTTP-01.
     pub by_alpn: bool,
     pub failure: Option<OrderFailure>,
+    /// Chains that are to be revoked once they are no longer served.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaked: Vec<String>,
+}
+
+/// Asks for new keys and certificates before they are due.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default, deny_unknown_fields)]
+pub struct Renewal {
+    /// Empty for all.
+    pub hosts: Vec<String>,
+    /// The present certificates of an ACME authority are revoked afterwards.
+    pub revoke: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

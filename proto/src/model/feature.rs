@@ -75,6 +75,8 @@ pub enum Feature {
     LastSuccess,
     /// The Kubernetes API calls admission and conversion webhooks.
     Webhooks,
+    /// The leader revokes the leaked certificates of routes.
+    Revocations,
 }
 
 impl Feature {
@@ -105,6 +107,7 @@ impl Feature {
             | Self::Backends
             | Self::LastSuccess
             | Self::Webhooks
+            | Self::Revocations
             | Self::PathProbes => 16,
         }
     }

@@ -56,6 +56,15 @@ fn an_order_is_answered_by_a_worker_and_continued_by_the_next_leader() {
     let others = Vec::from_iter(["m1", "m2", "m3", "w1"].into_iter().filter(|node| *node != leader));
     served(&lab, &others, "late.example.com", &pebble.root());
     assert_eq!((pebble.count("Added order"), pebble.count("Issued certificate")), (2, 2));
+
+    let leaked = serial(&lab, "w1", "shop.example.com", &pebble.root()).expect("it is served");
+    lab.skep(others[0], "route renew --revoke shop.example.com").expect("it has a certificate");
+    eventually("the authority has revoked it", || {
+        ensure!(pebble.status(&leaked)? == "Revoked");
+        Ok(())
+    });
+    let present = serial(&lab, "w1", "shop.example.com", &pebble.root()).expect("it is served");
+    assert_eq!(pebble.status(&present).unwrap(), "Valid");
 }
 
 #[test]

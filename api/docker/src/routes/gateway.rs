@@ -5,6 +5,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::routing::{get, post};
 use serde::Deserialize;
+use skep_proto::model::certificate::Renewal;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 
 use crate::error::ApiError;
@@ -13,6 +14,7 @@ use crate::state::App;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
+        .route("/skep/certificates/renew", post(renew))
         .route("/skep/gateway", get(settings).post(set))
         .route("/skep/routes", get(list).delete(remove))
         .route("/skep/routes/{host}/adopt", post(adopt))
@@ -57,6 +59,11 @@ async fn adopt(app: App, Path(host): Path<String>) -> Result<StatusCode, ApiErro
 async fn retry(app: App, Path(host): Path<String>) -> Result<StatusCode, ApiError> {
     app.control()?.gateway()?.retry_certificate(&host).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// `POST /skep/certificates/renew`: replaces keys and certificates of routes before they are due (`skep route renew`).
+async fn renew(app: App, Json(renewal): Json<Renewal>) -> Result<axum::Json<Vec<String>>, ApiError> {
+    Ok(axum::Json(app.control()?.gateway()?.renew_certificates(renewal).await?))
 }
 
 /// `POST /skep/services/{id}/promote`: ends a service's canary early, so that its update continues (`skep service

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use http::Method;
+use skep_proto::model::certificate::Renewal;
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings, RouteStatus};
 use skep_proto::model::route::parse_network;
 use skep_proto::model::way_in::{FloatingAddress, RecordSettings};
@@ -43,6 +44,20 @@ enum RouteAction {
         /// Like shop.example.com; one without a route is adopted when it gets one, also from a stack's token
         #[arg(required = true)]
         hosts: Vec<String>,
+    },
+    /// Replace the keys and certificates of hosts, as after the loss of a node
+    ///
+    /// The present certificate is served until the new one is issued. Let's Encrypt issues five a week for a host.
+    Renew {
+        /// Like shop.example.com
+        #[arg(required_unless_present = "all")]
+        hosts: Vec<String>,
+        /// All certificates that the cluster has ordered or signed
+        #[arg(long, conflicts_with = "hosts")]
+        all: bool,
+        /// Afterwards revoke the present ones with their ACME authority
+        #[arg(long)]
+        revoke: bool,
     },
     /// Order a host's certificate now, after an order has failed
     Retry {
@@ -155,6 +170,15 @@ pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result
         RouteAction::Adopt { hosts } => {
             for host in hosts {
                 post_for_host(&host, "adopt", client).await?;
+            }
+            Ok(())
+        }
+        RouteAction::Renew { hosts, revoke, .. } => {
+            let answer = client.post("/skep/certificates/renew", &Renewal { hosts, revoke }).await?;
+            serde_json::from_slice::<Vec<String>>(&answer)?.iter().for_each(|host| println!("{host}"));
+            eprintln!("These are being replaced. If that fails, `skep doctor` says why. Certificates in secrets stay.");
+            if revoke {
+                eprintln!("Certificates of the cluster's own root end only with `skep swarm ca --rotate`.");
             }
             Ok(())
         }

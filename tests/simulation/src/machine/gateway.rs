@@ -107,6 +107,10 @@ impl Authority for Acme {
         Ok(None)
     }
 
+    async fn revoke(&self, _: &Account<'_>, _: &str) -> Result<(), AuthorityError> {
+        unreachable!("no client of the simulation asks for a revocation")
+    }
+
     async fn look_up(&self, _: &str) -> Vec<IpAddr> {
         Vec::new()
     }
