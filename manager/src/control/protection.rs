@@ -21,7 +21,7 @@ use super::{Control, lookup, nodes};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::moves::request::MoveError;
-use crate::volumes::protection::{self, ProtectionError, backups, labels, recovery, restored, targets};
+use crate::volumes::protection::{self, ProtectionError, backups, labels, recovery, restored, retirement, targets};
 
 /// The node of a new target may get its order a moment after the target is stored.
 const PROBES: u32 = 4;
@@ -31,6 +31,9 @@ const PROBE_PAUSE: Duration = Duration::from_millis(500);
 impl Protect for Control {
     async fn add_target(&self, new: NewTarget) -> Result<Confidential, ControlError> {
         let state = self.read().await?;
+        if !new.retire_as.is_empty() {
+            return self.replace_target(&state, new).await;
+        }
         let target = describe(&state, &new)?;
         let before = targets::find(&state, &new.name).ok();
         let access = targets::access_to(&state, &target, STATE_REPOSITORY).map_err(to_control_error)?;
@@ -133,6 +136,20 @@ impl Protect for Control {
 }
 
 impl Control {
+    /// The successor is tried under the name that no schedule uses.
+    async fn replace_target(&self, state: &State, new: NewTarget) -> Result<Confidential, ControlError> {
+        let (name, retired) = (new.name.clone(), new.retire_as.clone());
+        let successor = NewTarget { name: retired.clone(), retire_as: String::new(), ..new };
+        retirement::check_successor(state, &name, &retired).map_err(to_control_error)?;
+        retirement::check_apart(state, &describe(state, &successor)?).map_err(to_control_error)?;
+        let password = self.add_target(successor).await?;
+        self.change_latest_together(|state| {
+            retirement::retire(state, &name, &retired).map(Some).map_err(to_control_error)
+        })
+        .await?;
+        Ok(password)
+    }
+
     async fn put_target(&self, target: &BackupTarget) -> Result<(), ControlError> {
         self.change_latest(|state| {
             let cluster = targets::put(state.cluster().ok_or(ControlError::NotInSwarm)?, target);

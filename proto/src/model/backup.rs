@@ -188,6 +188,9 @@ pub struct NewTarget {
     pub certificates: String,
     /// The recovery password of repositories that exist; empty for a new one.
     pub password: Confidential,
+    /// The name under which the target that has `name` now stays, with its place and password.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub retire_as: String,
 }
 
 /// A target as `GET /skep/backup-targets` shows it.

@@ -39,6 +39,9 @@ enum Action {
         /// File with the recovery password, if the target has backups already
         #[arg(long)]
         password_file: Option<PathBuf>,
+        /// Replace the target of that name by one with a new password; its backups stay available under this name
+        #[arg(long, value_name = "NAME", conflicts_with = "password_file")]
+        retire_as: Option<String>,
     },
     /// List targets
     #[command(alias = "list")]
@@ -98,13 +101,20 @@ impl BucketFlags {
 
 pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> {
     match command.action {
-        Action::Add { name, url, bucket, secret, password_file } => {
+        Action::Add { name, url, bucket, secret, password_file, retire_as } => {
             let (secret, password) = (secret.unwrap_or_default(), Confidential(read(password_file.as_deref())?));
             anyhow::ensure!(password_file.is_none() || !password.0.trim().is_empty(), "the password file is empty");
-            let new = NewTarget { name, secret, password, ..bucket.read(url)? };
+            let new =
+                NewTarget { name, secret, password, retire_as: retire_as.unwrap_or_default(), ..bucket.read(url)? };
             let TargetPassword { password } = parse(&client.post("/skep/backup-targets", &new).await?)?;
             eprintln!("Keep this recovery password outside the cluster. Without it, no backup outlives the managers:");
             println!("{}", password.0);
+            if !new.retire_as.is_empty() {
+                eprintln!(
+                    "{} has no backups yet: make them now. Restore earlier ones with --target {}.",
+                    new.name, new.retire_as
+                );
+            }
         }
         Action::Ls { format } => {
             let mut table = Table::new(&["NAME", "URL", "ENDPOINT"]);

@@ -16,6 +16,7 @@ pub mod points;
 pub mod recovery;
 pub mod restore;
 pub mod restored;
+pub mod retirement;
 mod standbys;
 pub mod targets;
 #[cfg(test)]

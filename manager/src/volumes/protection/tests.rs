@@ -17,6 +17,7 @@ use skep_proto::model::{Availability, Labels, NodeState, ServiceId, ServiceMode,
 use super::leases::Grants;
 use super::{ProtectionError, backups, labels, recovery, targets};
 use crate::reconcile::Env;
+use crate::store::Change;
 use crate::volumes::moves::tests::world;
 use crate::volumes::orders;
 use crate::volumes::tests::mount;
@@ -447,4 +448,29 @@ fn labels_that_cannot_work_are_refused() {
     assert!(check(two, "", "skep.backup=@daily").contains("without a name"));
     assert!(check(two, "x{{.Task.Slot}}", "skep.backup=@daily;skep.backup.timezone=Mars").contains("Mars"));
     assert!(world.set("skep.failover=auto").is_err() && world.set("colour=red").is_err());
+}
+
+#[test]
+fn a_retired_target_keeps_its_password_and_gets_the_new_keys_of_its_bucket() {
+    let (mut world, _) = database("");
+    let record = |world: &World| (**world.view().volumes().values().next().unwrap()).clone();
+    let mut saved = record(&world);
+    saved.backups.get_or_insert_default().last.get_or_insert_default().target = "far".into();
+    world.apply(Change::update(&saved));
+    let state = world.view();
+    let successor = |url: &str| {
+        let new = NewTarget { name: "old".into(), url: url.into(), ..NewTarget::default() };
+        let keys = "AWS_ACCESS_KEY_ID=c\nAWS_SECRET_ACCESS_KEY=d";
+        targets::describe(&state, &new, keys, None, &RecoveryPassword::generate(&mut rand::rng())).unwrap()
+    };
+    let (mut old, mut new) = (successor("s3://far"), successor("s3://far/2"));
+    assert!(
+        super::retirement::check_apart(&state, &old).is_err() && super::retirement::check_apart(&state, &new).is_ok()
+    );
+    world.update_cluster(|cluster| cluster.backup_targets.push(new.clone()));
+    (new.name, old.password) = ("far".into(), targets::find(&state, "far").unwrap().password.clone());
+    world.propose(vec![super::retirement::retire(&world.view(), "far", "old").unwrap()]);
+    assert_eq!(world.view().cluster().unwrap().backup_targets, [new, old]);
+    let history = record(&world).backups.unwrap();
+    assert_eq!([history.last.unwrap().target, history.target], ["old", "far"]);
 }

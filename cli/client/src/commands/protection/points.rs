@@ -151,8 +151,9 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
     ensure!(flags.into.as_ref() != Some(&stack), "--as needs another name than {stack}");
     let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.job.target.as_deref()).await?;
     let found = choose_intact(&backups, &damaged, flags.from.as_deref(), flags.at.as_deref(), "--from")?;
-    let found = found
-        .with_context(|| format!("{target} has no such backup of {stack}: `skep stack backups` lists what it has"))?;
+    let found = found.with_context(|| {
+        format!("{target} has no such backup of {stack}: see `skep stack backups {stack}`, or name another --target")
+    })?;
     if let (None, Some(other)) =
         (&flags.from, larger_before(&backups, found).filter(|other| other.size > found.size + found.size / 10))
     {
