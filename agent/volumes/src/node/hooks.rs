@@ -85,7 +85,7 @@ impl Hooked {
             return Ok(());
         }
         let ran = async {
-            let command = ["/bin/sh", "-c", command].map(str::to_owned).to_vec();
+            let command = in_shell(command);
             let config = ExecConfig { command, attach_stdout: true, attach_stderr: true, ..ExecConfig::default() };
             let id = self.engine.exec_create(&self.container, config).await.map_err(|error| chain(&error))?;
             let late = |_| Err(format!("it did not end in {} s", self.hooks.timeout.as_secs()));
@@ -149,6 +149,15 @@ impl Hooked {
     }
 }
 
+/// Without `pipefail`, `pg_dump | gzip` succeeds when the dump fails. Debian's `sh` lacks it, but its bash has it.
+fn in_shell(command: &str) -> Vec<String> {
+    const STRICT: &str = r#"for shell in /bin/sh bash; do
+        "$shell" -o pipefail -c : 2>/dev/null && exec "$shell" -o pipefail -c "$0"; done; exec /bin/sh -c "$0""#;
+    let words: &[&str] =
+        if command.contains('|') { &["/bin/sh", "-c", STRICT, command] } else { &["/bin/sh", "-c", command] };
+    words.iter().copied().map(str::to_owned).collect()
+}
+
 fn children(parent: Pid) -> Vec<Pid> {
     let is_child = |pid: &Pid| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
@@ -184,5 +193,19 @@ impl Drop for After {
                 }
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pipeline_fails_with_any_of_its_commands() {
+        for (command, succeeds) in [("false | cat", false), ("echo 'a  b' | grep -q 'a  b'", true), ("false", false)] {
+            let words = in_shell(command);
+            let status = std::process::Command::new(&words[0]).args(&words[1..]).status().unwrap();
+            assert_eq!(status.success(), succeeds, "{command}");
+        }
     }
 }
