@@ -10,12 +10,13 @@
 
 use std::fs;
 use std::io::Read;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use skep_archive::unpack::{ArchiveError, Limits, unpack_layer, unpack_plain};
 use skep_proto::digest::Digest;
+use tempfile::TempDir;
 
 use super::content::sync_dir;
 use super::error::ImageError;
@@ -102,12 +103,12 @@ impl LayerStore {
         name: &str,
         unpack: impl FnOnce(&Path) -> Result<(u64, Option<Digest>), ArchiveError>,
     ) -> Result<(Staged, Option<Digest>), ImageError> {
-        let work = TempDir::new(&self.tmp)?;
-        let content = work.0.join("fs");
+        let work = work_directory(&self.tmp)?;
+        let content = work.path().join("fs");
         fs::create_dir(&content).map_err(|e| ImageError::io("create directory", &content, e))?;
         // Many layers do not list their root directory. It becomes the `/` of containers, so all users must be able to
         // read it.
-        fs::set_permissions(&content, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+        fs::set_permissions(&content, fs::Permissions::from_mode(0o755))
             .map_err(|e| ImageError::io("create directory", &content, e))?;
         let (size, digest) = unpack(&content).map_err(|source| match source {
             ArchiveError::Io(source) => ImageError::io("unpack a layer into", &content, source),
@@ -125,13 +126,13 @@ impl LayerStore {
             return Ok(meta);
         }
         let Staged { meta, work } = staged;
-        let metadata = work.0.join("layer");
+        let metadata = work.path().join("layer");
         let text = serde_json::to_vec(&meta).expect("a struct of numbers is JSON");
         fs::write(&metadata, text).map_err(|e| ImageError::io("write", &metadata, e))?;
         fs::File::open(&metadata).and_then(|f| f.sync_all()).map_err(|e| ImageError::io("flush", &metadata, e))?;
-        sync_dir(&work.0)?;
+        sync_dir(work.path())?;
         let path = self.layers.join(diff_id.hex());
-        fs::rename(&work.0, &path).map_err(|e| ImageError::io("rename to", &path, e))?;
+        fs::rename(work.path(), &path).map_err(|e| ImageError::io("rename to", &path, e))?;
         sync_dir(&self.layers)?;
         Ok(meta)
     }
@@ -139,8 +140,8 @@ impl LayerStore {
     /// Removes a layer from the store. Fast enough to run under a lock: dropping the result deletes the files.
     pub fn detach(&self, diff_id: &Digest) -> Result<Detached, ImageError> {
         let size = self.meta(diff_id).map_or(0, |meta| meta.size);
-        let work = TempDir::new(&self.tmp)?;
-        let (from, to) = (self.layers.join(diff_id.hex()), work.0.join("layer"));
+        let work = work_directory(&self.tmp)?;
+        let (from, to) = (self.layers.join(diff_id.hex()), work.path().join("layer"));
         match fs::rename(&from, &to) {
             Ok(()) => {}
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
@@ -166,28 +167,9 @@ pub struct Detached {
     work: TempDir,
 }
 
-/// A temporary directory, deleted on drop unless it was renamed.
-#[derive(Debug)]
-struct TempDir(PathBuf);
-
-impl TempDir {
-    fn new(tmp: &Path) -> Result<Self, ImageError> {
-        let path = tmp.join(format!("{:032x}", rand::random::<u128>()));
-        fs::DirBuilder::new().mode(0o700).create(&path).map_err(|e| ImageError::io("create directory", &path, e))?;
-        Ok(Self(path))
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        match fs::remove_dir_all(&self.0) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(
-                    path = %self.0.display(), %error,
-                    "cannot delete a temporary directory; it is deleted at the next start"
-                );
-            }
-            Ok(()) | Err(_) => {}
-        }
-    }
+/// What a failure leaves of it is deleted at the next start.
+fn work_directory(tmp: &Path) -> Result<TempDir, ImageError> {
+    // The name stays unused after a rename, when the drop still tries to delete it.
+    let made = tempfile::Builder::new().rand_bytes(24).permissions(fs::Permissions::from_mode(0o700)).tempdir_in(tmp);
+    made.map_err(|e| ImageError::io("create a directory in", tmp, e))
 }
