@@ -10,6 +10,7 @@ use skep_proto::model::repository::Confidential;
 
 use super::each;
 use crate::client::{Client, encode, parse};
+use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -109,6 +110,12 @@ pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> 
             let TargetPassword { password } = parse(&client.post("/skep/backup-targets", &new).await?)?;
             eprintln!("Keep this recovery password outside the cluster. Without it, no backup outlives the managers:");
             println!("{}", password.0);
+            if new.url.starts_with("s3://") {
+                advise(
+                    "a node that makes a backup gets these keys, and could delete all backups. Turn on the bucket's \
+                    versioning or Object Lock.",
+                );
+            }
             if !new.retire_as.is_empty() {
                 eprintln!(
                     "{} has no backups yet: make them now. Restore earlier ones with --target {}.",

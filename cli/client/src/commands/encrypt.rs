@@ -8,6 +8,7 @@ use skep_proto::model::FileKind;
 use skep_stack::sealed::{Recipient, is_encrypted};
 
 use crate::client::{Client, encode};
+use crate::output::advise;
 
 /// Encrypt a file for a repository; only this cluster opens it, and only for one stack
 #[derive(Debug, Args)]
@@ -37,6 +38,9 @@ pub async fn run(flags: EncryptFlags, client: &Client) -> anyhow::Result<()> {
     let (plain, name, limit) = (super::file::content(&file)?, file.display(), FileKind::Secret.limit());
     ensure!(plain.len() < limit, "{name} is too large: a secret has fewer than {limit} bytes");
     ensure!(!is_encrypted(&plain), "{name} is encrypted already");
+    advise(
+        "keep the original outside the repository. Only this cluster has the key, and no command decrypts the file.",
+    );
     let is_stream = |path: &Path| path == Path::new("-");
     let output =
         flags.output.unwrap_or_else(|| if is_stream(&file) { file.clone() } else { file.with_added_extension("age") });

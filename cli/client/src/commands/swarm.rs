@@ -15,6 +15,7 @@ use skep_io::task::boxed;
 use super::set;
 use super::swarm_settings::SwarmSettings;
 use crate::client::{Client, parse};
+use crate::output::advise;
 
 /// Create, join and leave a cluster
 #[derive(Debug, Args)]
@@ -180,6 +181,9 @@ pub async fn run(command: SwarmCommand, client: &Client) -> anyhow::Result<()> {
                 let root = client.get::<Swarm>("/swarm").await?.tls_info.trust_root;
                 anyhow::ensure!(!root.is_empty(), "No CA information available");
                 println!("{}", root.trim_end());
+                advise(
+                    "a browser that imports this root trusts the managers for every site. A client's --cacert is narrower.",
+                );
             }
         }
         Action::Leave { force } => {
@@ -269,7 +273,8 @@ async fn print_dropped(client: &Client) -> anyhow::Result<()> {
     let info = info(client).await?;
     for manager in info.remote_managers.iter().flatten().filter(|manager| manager.node_id != info.node_id) {
         println!(
-            "Removing manager {} at {}: it must leave with --force and join again.",
+            "Removing manager {} at {}: it must leave with --force and join again. Start no two such managers before \
+             that: they would continue as the old cluster.",
             manager.node_id, manager.addr
         );
     }

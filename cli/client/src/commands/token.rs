@@ -11,6 +11,7 @@ use skep_proto::model::role::Role;
 use super::dashboard::session_length;
 use super::each;
 use crate::client::{Client, encode, parse};
+use crate::output::advise;
 use crate::output::table::Table;
 
 /// Create, list and remove tokens, which give other programs limited access
@@ -59,6 +60,13 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
                 anyhow::bail!("this manager's release cannot limit tokens to stacks: upgrade it");
             }
             println!("{}", made.token);
+            if !made.stacks.is_empty() {
+                advise(
+                    "give it only to a CI that you trust. It can run any image that the cluster can pull, read the logs \
+                    of an earlier stack of the same name, and create objects whose names begin with that name \
+                    (docs/tokens.md).",
+                );
+            }
         }
         Action::Ls => {
             let tokens: Vec<Token> = client.get("/skep/tokens").await?;

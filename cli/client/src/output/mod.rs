@@ -5,6 +5,7 @@ pub mod format;
 pub mod human;
 pub mod table;
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 /// Exit code for a command line that cannot be parsed, as with Docker's client.
@@ -27,4 +28,11 @@ pub fn chain(error: &anyhow::Error) -> String {
 /// The exit code for an error.
 pub fn exit_code(error: &anyhow::Error) -> ExitCode {
     error.downcast_ref::<Status>().map_or(ExitCode::FAILURE, |status| ExitCode::from(status.code))
+}
+
+/// Tells a person at a terminal of a consequence that is easy to overlook. Scripts would repeat it in every run.
+pub fn advise(text: &str) {
+    if std::io::stderr().is_terminal() {
+        eprintln!("Note: {text}");
+    }
 }

@@ -16,6 +16,7 @@ use skep_proto::text::printable;
 
 use super::{TaskFlags, capitalized, filter_pairs, filters, pairs, set};
 use crate::client::Client;
+use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -184,6 +185,12 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
                     let name = printable(&lost.name);
                     eprintln!("{node} had the volume {name}: its tasks wait until `skep volume use {name} NODE`");
                 }
+            }
+            if force {
+                advise(
+                    "a node has the secrets of its tasks, and keys of routes and backups. If others may have it, \
+                    replace them (SECURITY.md). Nodes whose daemon is down accept its traffic until they are back.",
+                );
             }
         }
     }

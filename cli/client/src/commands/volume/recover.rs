@@ -10,6 +10,7 @@ use super::status::{self, time};
 use super::{backup, moves};
 use crate::client::{Client, encode};
 use crate::commands::confirm;
+use crate::output::advise;
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -90,6 +91,9 @@ pub async fn restore(args: RestoreArgs, client: &Client) -> anyhow::Result<()> {
         ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
     } else {
         eprintln!("Restoring {}.", printable(&what));
+    }
+    if existing.is_none() {
+        advise("the new volume has no automatic failover, and with --as no backups either: see `skep volume set`.");
     }
     recover(client, into, request, &args.common).await
 }
