@@ -257,7 +257,14 @@ impl Api {
                 let (requester, request) = (Requester::of(call, false), call.object().await?);
                 self.permit(target, &requester, Attempt::new(Operation::Create, request.clone(), Value::Null)).await?;
                 let token = token::issue(&self.current().await?, target, &request, (backend.clock)())?;
-                Ok(json_response(StatusCode::CREATED, &token))
+                let mut response = json_response(StatusCode::CREATED, &token);
+                if target.name() == "default" {
+                    refusal::warn(
+                        &mut response,
+                        "a token ends only with its account, and default cannot be deleted: use an account of its own",
+                    );
+                }
+                Ok(response)
             }
             (Verb::Get, "scale") => {
                 let world = self.current().await?;

@@ -157,6 +157,10 @@ fn follow_kind(
             patch::merge(object, &json!({"status": null}));
             patch::merge(object, &json!({"status": before.map(|before| &before["status"])}));
         }
+        "NetworkPolicy" if limits_egress(object) && !before.is_some_and(limits_egress) => warnings.push(
+            "a container with NET_RAW, which root has by default, can send past egress rules: drop that capability"
+                .to_owned(),
+        ),
         "Secret" => warnings.extend(token::fill_secret(world, target, before, object)?),
         _ => {}
     }
@@ -271,4 +275,8 @@ fn shown(kind: &Kind, mut object: Value, live: Option<&Value>) -> Value {
         object["metadata"]["annotations"][REVISION] = number;
     }
     finished(kind, object)
+}
+
+fn limits_egress(policy: &Value) -> bool {
+    policy["spec"]["policyTypes"].as_array().is_some_and(|types| types.contains(&json!("Egress")))
 }

@@ -167,8 +167,7 @@ impl Build<'_> {
         selected.extend(services.iter().map(|(index, _)| *index));
         let services: Vec<&Service> = services.into_iter().map(|(_, service)| service).collect();
         let is_second = context.has_details();
-        // No Service reaches pods on the node's network. Their endpoints are listed all the same.
-        let services = if is_second && pod.host_network { Vec::new() } else { services };
+        let services = if is_second { reaching(services, meta, &pod, problems) } else { services };
         let (mut endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
         let routes = self.frontends(&name, &services, Some(&pod));
@@ -293,6 +292,23 @@ impl Build<'_> {
             .chain(object);
         own.chain(of_stack).collect()
     }
+}
+
+/// No Service reaches pods on the node's network. Their endpoints are listed all the same.
+fn reaching<'a>(
+    mut services: Vec<&'a Service>,
+    workload: &Meta,
+    pod: &Pod,
+    problems: &mut Problems,
+) -> Vec<&'a Service> {
+    if pod.host_network {
+        for Service { meta, .. } in services.drain(..) {
+            let text =
+                format!("the Service {} sends no connections to {}, which has hostNetwork", meta.name, workload.name);
+            problems.warn(meta.location, text);
+        }
+    }
+    services
 }
 
 /// Whether a Service whose selector matches routes to the pods. Tests and migrations of charts have the application's

@@ -159,7 +159,9 @@ fn policies_hold_from_the_first_packet_and_without_daemons() {
     cluster.run("delete -n shop networkpolicy web");
     expect(80, ["web"; 3]);
     let first = format!("{}; echo done; {IDLE}", get("web"));
-    cluster.apply("shop", &[policy("early", egress), pod("early", on("w1", running(&first, json!({}))))]);
+    let said =
+        cluster.try_apply("shop", &[policy("early", egress), pod("early", on("w1", running(&first, json!({}))))]);
+    assert!(said.contains("NET_RAW") && said.matches("early created").count() == 2, "{said}");
     cluster.shows("logs -n shop early", "closed done");
 
     cluster.apply("shop", &[into_web(json!([{"from": [{"podSelector": friends}]}]))]);
