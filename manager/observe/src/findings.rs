@@ -10,6 +10,7 @@ mod failure;
 mod gateway;
 mod health;
 mod in_place;
+mod limits;
 mod nodes;
 mod outage;
 mod placement;
@@ -60,6 +61,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(ports::find(overview));
     found.extend(documents::find(overview));
     found.extend(deletions::find(overview));
+    found.extend(limits::find(overview));
     found.extend(releases::find(overview));
     found.extend(repositories::find(overview));
     found.extend(settings::find(overview));

@@ -142,6 +142,8 @@ fn certificates(overview: &Overview) -> Vec<Finding> {
                 subject: Subject::Service(service.name().to_owned()),
                 topic: format!("certificate-{host}"),
                 problem: format!("{problem}: {}", failure.explain(host)),
+                cause: if expires.0 == 0 { "Until its first one, the site answers over plain HTTP." } else { "" }
+                    .into(),
                 advice: vec![
                     Advice::text(if route.needs_dns() {
                         "Check the settings for DNS-01 in `skep gateway inspect`; skep tries again by itself"

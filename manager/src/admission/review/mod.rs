@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_backend::admission::Review;
+use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec};
@@ -40,6 +41,12 @@ pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: 
     if let Some(spec) = after {
         of_ports(&mut review, spec, before, state);
         of_allowances(&mut review, spec, before, state);
+        if sleeps_behind_ports(spec) && !before.is_some_and(sleeps_behind_ports) {
+            review.warnings.push(format!(
+                "service {}: only its routes wake it from zero tasks or keep it awake, not its published ports",
+                spec.annotations.name
+            ));
+        }
         let violated = pod_security(spec, state).and_then(|policy| policy.warn.judge_service(spec, before));
         review.warnings.extend(violated.map(|text| format!("service {} would violate {text}", spec.annotations.name)));
     }
@@ -68,6 +75,10 @@ fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec
     review.notes.extend(addresses.into_iter().filter(|address| !is_known(address)).map(|address| {
         format!("service {name}: no node is known by the address {address}; its ports are closed unless a node has it")
     }));
+}
+
+fn sleeps_behind_ports(spec: &ServiceSpec) -> bool {
+    spec.ports().next().is_some() && Autoscale::of(spec).is_some_and(|autoscale| autoscale.min == 0)
 }
 
 fn open_database(service: &str, port: &PortConfig) -> Option<String> {

@@ -81,3 +81,11 @@ fn expect(world: &mut World, spec: ServiceSpec, part: Result<&str, &str>) {
         (found, _) => panic!("{found:?}, and not {part:?}"),
     }
 }
+
+#[test]
+fn a_published_port_of_a_service_that_scales_to_zero_gets_one_warning() {
+    let (mut world, web) =
+        (cluster(), spec("web", "8080:80 skep.route=a.test skep.autoscale.min=0 skep.autoscale.max=2"));
+    assert!(write(&mut world, web.clone()).unwrap().warnings.concat().contains("not its published ports"));
+    assert_eq!(write(&mut world, web).unwrap().warnings, [""; 0]);
+}

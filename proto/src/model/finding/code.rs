@@ -131,6 +131,8 @@ codes! {
         UpdateRolledBack(Service): "warning",
         /// The last release of a stack has failed within the last hour, and its services were put back.
         ReleaseUndone(Stack): "warning",
+        /// A scheduled job does not run for over a day, because a leader's clock was ahead.
+        ScheduleAhead(Service): "failed",
     }
     "Routes and certificates" {
         /// A node's gateway does not run, for example because another program has its port.
@@ -189,6 +191,8 @@ codes! {
         DataHasOneCopy(Stack, Volume): "warning",
         /// A protected stack lacks a standby for some of its data, or a backup target.
         ProtectionIncomplete(Stack): "warning",
+        /// A node has more volumes than it reports, so tasks may start elsewhere without their data.
+        VolumesUnreported(Node): "failed",
     }
     "Backups" {
         /// The last backup has failed.
