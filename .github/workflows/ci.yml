@@ -5,44 +5,39 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
-  schedule:
-    # New advisories appear without a commit.
-    - cron: "17 4 * * 1"
 
 permissions:
   contents: read
 
+env:
+  # Pinned, because each release of Rust brings new warnings. stages.yml names the same one.
+  RUST: 1.95.0
+
 jobs:
-  test:
-    if: github.event_name != 'schedule'
+  lint:
+    uses: ./.github/workflows/stages.yml
+    with: {name: lint, run: deploy/test text && deploy/test lint}
+  unit:
+    uses: ./.github/workflows/stages.yml
+    with: {name: unit, run: deploy/test unit && deploy/test simulation}
+  kernel:
+    uses: ./.github/workflows/stages.yml
+    with: {name: kernel, run: deploy/test kernel && deploy/test docker}
+  e2e:
+    uses: ./.github/workflows/stages.yml
+    with: {name: e2e, run: deploy/test e2e}
+  compatibility:
+    if: startsWith(github.ref, 'refs/tags/v')
+    uses: ./.github/workflows/stages.yml
+    with: {name: release, run: deploy/test release}
+
+  oldest-rust:
     runs-on: ubuntu-24.04
-    # deploy/test is developed on Debian, whose packages it uses as clients and as the content of images.
-    container:
-      image: rust:1-bookworm
-      options: --privileged --cgroupns=host --volume /var/tmp --volume /tmp
-    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The upgrade tests build the earlier releases from their commits.
-          fetch-depth: 0
-      - uses: actions/setup-node@v4
-      - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
-      - uses: actions/cache@v4
-        with:
-          path: /var/cache/skep-dev
-          key: programs-${{ hashFiles('tests/scripts/clients.sh', 'tests/scripts/lib.sh') }}
-          restore-keys: programs-
-      - run: .ci/run
-      - if: startsWith(github.ref, 'refs/tags/v')
-        run: deploy/test release
-      - if: failure()
-        uses: actions/upload-artifact@v4
-        with:
-          name: failed-labs
-          path: target/failed-labs
-          if-no-files-found: ignore
+      - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo check --locked --workspace --all-targets
 
   advisories:
     runs-on: ubuntu-24.04
@@ -53,34 +48,52 @@ jobs:
           command: check advisories
 
   macos:
-    if: github.event_name != 'schedule'
     runs-on: macos-15
     steps:
       - uses: actions/checkout@v4
+      - run: rustup default "$RUST"
+      - uses: Swatinem/rust-cache@v2
       - run: cargo build --locked --profile dist -p skep --bin skep && target/dist/skep --version
       - run: tar -czf skep-client-macos-arm64.tar.gz -C target/dist skep -C ../.. LICENSE NOTICE
       - uses: actions/upload-artifact@v4
         with:
-          name: macos
+          name: package-macos
           path: skep-client-macos-arm64.tar.gz
+
+  # On each push to main, so that a tag is not the first time that packaging runs.
+  packages:
+    if: github.event_name == 'push'
+    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        arch: [amd64, arm64]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup default "$RUST"
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.arch }}
+      - run: sudo apt-get update && sudo apt-get install -y rpm qemu-user
+      - run: deploy/package --arch ${{ matrix.arch }} release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: package-${{ matrix.arch }}
+          path: release/skep*
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [test, advisories, macos]
+    needs: [lint, unit, kernel, e2e, compatibility, oldest-rust, advisories, macos, packages]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
-      - run: sudo apt-get update && sudo apt-get install -y rpm qemu-user
-      - run: deploy/package --arch amd64 release
-      - run: deploy/package --arch arm64 release
       - uses: actions/download-artifact@v4
         with:
-          name: macos
-          path: release
-      - run: cd release && sha256sum skep-client-* >>SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --notes 'See CHANGELOG.md; read its upgrade steps first.' release/*
+          pattern: package-*
+          merge-multiple: true
+      - run: sha256sum skep* >SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --notes 'See CHANGELOG.md; read its upgrade steps first.' skep* SHA256SUMS
         env:
           GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
