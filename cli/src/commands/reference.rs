@@ -1,4 +1,4 @@
-//! Writes `docs/commands.md` from the grammar, and checks that it is current.
+//! Writes `docs/reference/commands.md` from the grammar, and checks that it is current.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -117,9 +117,12 @@ fn wrapped(text: &str) -> String {
 
 #[test]
 fn the_page_is_current() {
-    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/commands.md"), page());
+    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md"), page());
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
-    assert!(std::fs::read_to_string(path).is_ok_and(|kept| kept == page), "docs/commands.md is old: run {RECORD}");
+    assert!(
+        std::fs::read_to_string(path).is_ok_and(|kept| kept == page),
+        "docs/reference/commands.md is old: run {RECORD}"
+    );
 }

@@ -237,7 +237,7 @@ impl fmt::Display for Mistake<'_> {
             Some(meant) if self.is_elsewhere => write!(f, "; did you mean {}, {}?", meant.key, meant.home()),
             Some(meant) => write!(f, "; did you mean {}?", meant.key),
             None if matches!(self.kind, Kind::Unknown | Kind::NotAnOption) => {
-                f.write_str("; docs/settings.md lists the settings of skep")
+                f.write_str("; docs/reference/settings.md lists the settings of skep")
             }
             None if self.kind == Kind::ForeignGuard => f.write_str(
                 ": give the route allow, basic-auth or forward-auth, or remove the label if the site is public",

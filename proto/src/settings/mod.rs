@@ -1,7 +1,7 @@
 //! The table of settings: every label, annotation and `x-` key that skep reads or writes.
 //!
 //! A setting is one row of [`TABLE`]. From the rows come the names in [`labels`](crate::labels), the parsers of values,
-//! the [`mistakes`] that all APIs report, what a limited token may set, `docs/settings.md` and the schema for editors.
+//! the [`mistakes`] that all APIs report, what a limited token may set, `docs/reference/settings.md` and the schema for editors.
 //!
 //! A value has two forms. People type `True`, `10Mi` or `1d`; [`normalise`] rewrites that before it is stored.
 //! [`Type::parse`] reads only the stored form, and **must not accept more than earlier releases do**: all managers and

@@ -1,4 +1,4 @@
-//! Writes `docs/settings.md` and `docs/compose.schema.json` from the table, and checks that both are current.
+//! Writes `docs/reference/settings.md` and `docs/compose.schema.json` from the table, and checks that both are current.
 
 use std::path::Path;
 
@@ -46,8 +46,8 @@ A service that has such a mistake already keeps running, and can be scaled and u
 
 ## Editors
 
-[compose.schema.json](compose.schema.json) is a JSON Schema of the `x-` keys and labels of Compose files. It allows all
-other keys. With the YAML language server, a file names it in a comment:
+[compose.schema.json](../compose.schema.json) is a JSON Schema of the `x-` keys and labels of Compose files. It allows
+all other keys. With the YAML language server, a file names it in a comment:
 
 ```yaml
 # yaml-language-server: $schema=PATH/compose.schema.json
@@ -60,7 +60,7 @@ const SECTIONS: [(&str, &str, &[Object]); 5] = [
     (
         "Labels of services",
         "In a Compose file they stand under `deploy.labels`; in Kubernetes they are annotations of the workload. See\n\
-         [routes](routes.md), [autoscaling](autoscaling.md), [volumes](volumes.md) and [backups](volume-backups.md).",
+         [routes](routes.md), [autoscaling](scaling.md), [volumes](volumes.md) and [backups](volume-backups.md).",
         &[Object::Service],
     ),
     (
@@ -231,7 +231,7 @@ fn kept(name: &str, text: &str) -> String {
 #[test]
 fn the_page_is_current() {
     let page = page();
-    assert!(kept("settings.md", &page) == page, "docs/settings.md is not current: run {RECORD}");
+    assert!(kept("reference/settings.md", &page) == page, "docs/reference/settings.md is not current: run {RECORD}");
 }
 
 #[test]

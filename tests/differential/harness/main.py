@@ -13,7 +13,7 @@ import hosts
 import judge
 from family import HOME, Answers, Family, Scenario
 
-MANUAL = "docs/replace-docker.md"
+MANUAL = "docs/reference/docker.md"
 
 
 def main() -> int:

@@ -59,7 +59,11 @@ fn pages() -> Vec<(PathBuf, String)> {
             }
         }
     }
-    assert!(pages.iter().any(|(path, _)| path.ends_with("docs/install.md")), "the manual is not in {}", top.display());
+    assert!(
+        pages.iter().any(|(path, _)| path.ends_with("docs/start/install.md")),
+        "the manual is not in {}",
+        top.display()
+    );
     pages
 }
 

@@ -1,4 +1,4 @@
-//! A whole cluster in one thread, with faults that a seed decides. The manual is `docs/simulation.md`.
+//! A whole cluster in one thread, with faults that a seed decides. The manual is `docs/internals/simulation.md`.
 
 mod batch;
 mod faults;

@@ -27,11 +27,12 @@ fn readme() {
     follow(&mut Lab::up(3, 0, &[]), include_str!("../../../README.md"), "# skep");
 }
 
+/// The lab stands for `skep cluster create`, which `tests/scripts/servers` tests.
 #[test]
 #[ignore = "needs root"]
 fn tutorial() {
-    let (mut lab, mut reader) = (Lab::up(3, 0, &["--no-cluster"]), Reader::new(&[]));
-    let page = include_str!("../../../docs/tutorial.md");
+    let (mut lab, mut reader) = (Lab::up(3, 0, &[]), Reader::new(&[]));
+    let page = include_str!("../../../docs/start/tutorial.md");
     reader.follow(&mut lab, &blocks(page, "## Form a cluster"));
     // In place of a registry, a bucket, and public DNS and roots.
     Archive::of(&["adminer:latest", "postgres:16"]).expect("the stand-ins are unpacked").load(&lab);
@@ -41,18 +42,20 @@ fn tutorial() {
     let curl = format!("$ curl --cacert {} --connect-to ::{}:", pebble.root().display(), lab.address("m2"));
     let page = page.replace("$ curl", &curl).replace("https://s3.example.com", &server.endpoint);
     let page = page.replace("s3-keys", &server.keys_file().to_string_lossy());
-    for heading in ["## Deploy an application", "## Survive a bad release", "## Back up", "## Lose a server"] {
+    for heading in ["## Deploy an application", "## Survive a bad release"] {
         reader.follow(&mut lab, &blocks(&page, heading));
     }
+    lab.skep("m1", "volume move shop_data m3").expect("the data is where the page shows it");
+    reader.follow(&mut lab, &blocks(&page, "## Protect the data"));
     lab.detect_failures();
     lab.lab(&["power-off", "m3"]).expect("the server dies");
-    reader.follow(&mut lab, &blocks(&page, "## Recover"));
+    reader.follow(&mut lab, &blocks(&page, "## Pull the plug"));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn install() {
-    follow(&mut Lab::up(1, 1, &["--no-cluster"]), include_str!("../../../docs/install.md"), "# Install");
+    follow(&mut Lab::up(1, 1, &["--no-cluster"]), include_str!("../../../docs/start/install.md"), "## Install by hand");
 }
 
 #[test]
@@ -60,25 +63,25 @@ fn install() {
 fn configure() {
     let mut reader = Reader::new(&[]);
     let mut lab = Lab::up(1, 0, &[&format!("--daemon-arg=--config={}", reader.config().display())]);
-    reader.follow(&mut lab, &blocks(include_str!("../../../docs/configure.md"), "# Configure"));
+    reader.follow(&mut lab, &blocks(include_str!("../../../docs/operate/nodes.md"), "## Change a node's settings"));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn firewalls() {
-    follow(&mut Lab::up(1, 1, &[]), include_str!("../../../docs/firewalls.md"), "# Firewalls");
+    follow(&mut Lab::up(1, 1, &[]), include_str!("../../../docs/operate/network.md"), "# Firewalls and DNS");
 }
 
 #[test]
 #[ignore = "needs root"]
 fn nodes() {
-    follow(&mut installed(), include_str!("../../../docs/nodes.md"), "# Maintain nodes");
+    follow(&mut installed(), include_str!("../../../docs/operate/nodes.md"), "# Maintain nodes");
 }
 
 #[test]
 #[ignore = "needs root"]
 fn routes() {
-    let (mut lab, page) = (Lab::up(1, 1, &[]), include_str!("../../../docs/routes.md"));
+    let (mut lab, page) = (Lab::up(1, 1, &[]), include_str!("../../../docs/deploy/routes.md"));
     let Some(pebble) = Pebble::start(&lab, "w1", 86_400) else { return };
     // In place of public DNS and roots.
     let curl = format!("curl --cacert {} --connect-to ::{}:", pebble.root().display(), lab.address("w1"));
@@ -93,7 +96,7 @@ fn volumes() {
     let database = "--name shop_db --init --mount src=shop_data,dst=/v busybox:test sleep 1000";
     lab.docker("m1", &format!("service create --constraint node.role==worker {database}")).expect("it starts");
     lab.docker("m1", "service update --constraint-rm node.role==worker shop_db").expect("it may run anywhere");
-    follow(&mut lab, include_str!("../../../docs/volumes.md"), "## Replace a server that has data");
+    follow(&mut lab, include_str!("../../../docs/operate/nodes.md"), "## Replace a server that has data");
 }
 
 /// The service of the pages on backups and standbys, with a file in its volume.
@@ -119,7 +122,7 @@ fn has_orders(lab: &Lab, node: &str) {
 #[test]
 #[ignore = "needs root"]
 fn standbys() {
-    let (mut lab, page) = (shop(1), include_str!("../../../docs/standbys.md"));
+    let (mut lab, page) = (shop(1), include_str!("../../../docs/reference/standbys.md"));
     follow(&mut lab, page, "# Standbys and failover");
     lab.detect_failures();
     lab.lab(&["power-off", "w1"]).expect("the server dies");
@@ -132,7 +135,8 @@ fn standbys() {
 fn volume_backups() {
     let (mut lab, mut reader) = (shop(1), Reader::new(&[]));
     let Some(server) = Server::start(&lab) else { return };
-    let page = include_str!("../../../docs/volume-backups.md").replace("https://s3.example.com", &server.endpoint);
+    let page =
+        include_str!("../../../docs/reference/volume-backups.md").replace("https://s3.example.com", &server.endpoint);
     let page = page.replace("s3-keys", &server.keys_file().to_string_lossy());
     for heading in ["## Set up backups", "## Snapshots", "## Restore last night"] {
         reader.follow(&mut lab, &blocks(&page, heading));
@@ -157,13 +161,13 @@ fn volume_backups() {
 #[test]
 #[ignore = "needs root"]
 fn upgrade() {
-    follow(&mut installed(), include_str!("../../../docs/upgrade.md"), "# Upgrade");
+    follow(&mut installed(), include_str!("../../../docs/operate/upgrade.md"), "## Upgrade by hand");
 }
 
 #[test]
 #[ignore = "needs root"]
 fn backup() {
-    let session = blocks(include_str!("../../../docs/backup.md"), "# Back up and recover");
+    let session = blocks(include_str!("../../../docs/reference/cluster-backups.md"), "# Backups of the managers");
     let (backup, restore) = session.split_at(1);
     let (mut lab, mut reader) = (installed(), Reader::new(&[]));
     reader.follow(&mut lab, backup);
@@ -177,7 +181,7 @@ fn backup() {
 #[test]
 #[ignore = "needs root"]
 fn troubleshoot() {
-    follow(&mut Lab::up(1, 1, &[]), include_str!("../../../docs/troubleshoot.md"), "# Troubleshoot");
+    follow(&mut Lab::up(1, 1, &[]), include_str!("../../../docs/operate/troubleshoot.md"), "# Troubleshoot");
 }
 
 #[test]
@@ -187,7 +191,7 @@ fn kubernetes() {
     images::load_busybox(&lab);
     lab.docker("m1", "tag busybox:test busybox:1.37").expect("the image has another name");
     Archive::of(&["nginx:1.27", "nginx:1.28"]).expect("the stand-ins are unpacked").load(&lab);
-    let session = blocks(include_str!("../../../docs/kubernetes.md"), "## Tutorial");
+    let session = blocks(include_str!("../../../docs/kubernetes/start.md"), "## Tutorial");
     Reader::new(&[("kubectl", kubectl_program())]).follow(&mut lab, &session);
     eventually("nothing runs any longer", || {
         let services = lab.docker("m1", "service ls -q")?;

@@ -13,7 +13,7 @@ pub fn judge_pauses(pauses: &BTreeMap<String, LongPause>, has_clones: impl FnOnc
         "a copy of the volume {name} needed a pause of {length:.1} s, and its backups and standbys fail at {limit:.1} s"
     );
     let remedy = if has_clones() {
-        "the volume has many files, or fragmented ones (docs/large-databases.md)"
+        "the volume has many files, or fragmented ones (docs/reference/large-databases.md)"
     } else {
         "on this file system the pause grows with the data: run `skep daemon --volumes-on-xfs SIZE` on the node, which \
          restarts its containers"

@@ -1,5 +1,5 @@
 //! A program of the admin's that changes the record. Its arguments are those of lego's provider `exec`, so scripts that
-//! were written for Traefik fit. Address records use further actions, which `docs/way-in.md` lists.
+//! were written for Traefik fit. Address records use further actions, which `docs/reference/way-in.md` lists.
 
 use std::process::Stdio;
 

@@ -193,7 +193,7 @@ async fn networks_are_isolated_from_each_other_and_internal_ones_from_other_host
     }
 }
 
-/// A host firewall as docs/firewalls.md asks for, with the link names of the test.
+/// A host firewall as docs/operate/network.md asks for, with the link names of the test.
 const PASS: &str = "add rule inet host input icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, nd-router-advert } accept\n\
     add rule inet host input ip saddr { 10.99.0.11, 10.99.0.12 } udp dport { 51820, 4789 } accept\n\
     add rule inet host input iifname \"skep-wg\" udp dport 4790 accept\n\

@@ -1,4 +1,4 @@
-//! `docs/api.md`: all routes and the fields of their requests, read from the source.
+//! `docs/reference/api.md`: all routes and the fields of their requests, read from the source.
 //!
 //! A handler's comment names its route in the words of the Engine API; its arguments name the types of query and body.
 //! One whose query has no type of its own lists the parameters in a paragraph that begins with `Query:`.
@@ -74,14 +74,14 @@ fn the_manual_lists_the_routes_and_fields_that_exist() {
     }
     let model = read(&Path::new(HERE).join("../../proto/src/model"));
     let page = page(&routes, &types, &structs(&[sources, model, others].concat()));
-    let path = Path::new(HERE).join("../../docs/api.md");
+    let path = Path::new(HERE).join("../../docs/reference/api.md");
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let is_current = std::fs::read_to_string(&path).is_ok_and(|kept| kept == page);
     assert!(
         is_current,
-        "docs/api.md is not current: run SKEP_RECORD=1 cargo test -p skep-docker --test docker reference"
+        "docs/reference/api.md is not current: run SKEP_RECORD=1 cargo test -p skep-docker --test docker reference"
     );
 }
 

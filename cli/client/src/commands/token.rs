@@ -64,7 +64,7 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
                 advise(
                     "give it only to a CI that you trust. It can run any image that the cluster can pull, read the logs \
                     of an earlier stack of the same name, and create objects whose names begin with that name \
-                    (docs/tokens.md).",
+                    (docs/reference/tokens.md).",
                 );
             }
         }

@@ -86,7 +86,7 @@ fn ignored_guards(overview: &Overview) -> impl Iterator<Item = Finding> {
             outcome: Outcome::Failed,
             topic: format!("routes-guard-{name}"),
             problem: format!("The Ingress {name} may be open to anybody: {ignored_guard}"),
-            advice: vec![Advice::text("Replace it by a guard that skep has (docs/routes.md), or remove it")],
+            advice: vec![Advice::text("Replace it by a guard that skep has (docs/deploy/routes.md), or remove it")],
             since: document.meta.updated_at,
             ..Finding::new(Code::IngressGuardIgnored, Object::Document(format!("ingresses.networking.k8s.io/{name}")))
         })

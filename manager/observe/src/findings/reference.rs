@@ -1,4 +1,4 @@
-//! Writes `docs/findings.md` from the table of codes, and checks the page and what it promises about JSON.
+//! Writes `docs/reference/findings.md` from the table of codes, and checks the page and what it promises about JSON.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -14,7 +14,7 @@ objects; a manager of 0.4.0 sends neither.
 
 | where | code and object |
 |---|---|
-| [`skep doctor`](troubleshoot.md#skep-doctor), `skep top`, the dashboard | the code follows the problem |
+| [`skep doctor`](doctor.md#skep-doctor), `skep top`, the dashboard | the code follows the problem |
 | `skep doctor -o json`, `GET /skep/doctor`, `GET /skep/top` | `"Code": "StandbyMissing", "Object": {"Kind": "Volume", "Name": "data"}` |
 | [metrics](dashboard.md#metrics) | `skep_finding{code="StandbyMissing",kind="Volume",name="data",outcome="failed"}` |
 | [webhooks](dashboard.md#notifications), for failures | `findings`, each with `code`, `kind` and `name` |
@@ -44,7 +44,7 @@ fn page() -> String {
 
 #[test]
 fn the_page_is_current_and_loses_no_code() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/findings.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/findings.md");
     let read = || std::fs::read_to_string(&path).unwrap_or_default();
     for row in read().lines().skip_while(|line| !line.starts_with("## ")) {
         let Some((name, _)) = row.strip_prefix("| `").and_then(|rest| rest.split_once('`')) else { continue };
@@ -53,7 +53,7 @@ fn the_page_is_current_and_loses_no_code() {
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
-    assert!(read() == page(), "docs/findings.md is not current: run {RECORD}");
+    assert!(read() == page(), "docs/reference/findings.md is not current: run {RECORD}");
 }
 
 fn read(json: Value) -> Finding {

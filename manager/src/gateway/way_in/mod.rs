@@ -1,4 +1,4 @@
-//! Keeps clients away from dead nodes (`docs/way-in.md`).
+//! Keeps clients away from dead nodes (`docs/reference/way-in.md`).
 //!
 //! The leader probes gateways, and stores which answer ([`gateways`]). The DNS [`records`] and the [`lease`] of the
 //! floating address follow that stored verdict, so a leader that is cut off cannot act on what it alone sees. These

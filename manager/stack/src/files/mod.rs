@@ -1,4 +1,4 @@
-//! The stage of an apply that gives the mounts of relative paths their files (docs/sent-files.md).
+//! The stage of an apply that gives the mounts of relative paths their files (docs/reference/sent-files.md).
 //!
 //! ```text
 //! request                    answer

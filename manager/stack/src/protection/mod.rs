@@ -1,4 +1,4 @@
-//! The protection of stacks (docs/protection.md): what clients ask for, and the leader's [`Keeper`], which does it.
+//! The protection of stacks (docs/operate/backups.md): what clients ask for, and the leader's [`Keeper`], which does it.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Decides what the mounts of a Compose file become, so that they mean in a cluster what they mean on one host. The
-//! manual is `docs/storage.md`.
+//! manual is `docs/reference/storage.md`.
 //!
 //! [`resolve`] is pure. It rewrites the wanted specs in these steps, and the result is planned like any other spec:
 //!

@@ -1,4 +1,4 @@
-//! The kinds of skep's own documents. `docs/formats.md` lists them, and `proto/testdata/documents` has samples.
+//! The kinds of skep's own documents. `docs/internals/formats.md` lists them, and `proto/testdata/documents` has samples.
 
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};

@@ -122,7 +122,7 @@ fn the_data_of_a_secret_is_read_whole_or_not_at_all() {
 
 #[test]
 fn the_manual_lists_every_kind() {
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/formats.md")).unwrap();
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/formats.md")).unwrap();
     for kind in Kind::ALL {
         assert!(page.contains(&format!("| `{}", kind.prefix())), "{kind:?}");
     }

@@ -1,4 +1,4 @@
-//! The codes of findings, from which `docs/findings.md` is generated. Alerts name them, so a code is never renamed or
+//! The codes of findings, from which `docs/reference/findings.md` is generated. Alerts name them, so a code is never renamed or
 //! given another meaning.
 
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ codes! {
         /// The check `identity`: another host has a copy of the node's disk, and is refused.
         NodeCloned(Node, Cluster): "failed",
         /// The checks `membership` and `history`: this manager refuses a host after a
-        /// [restore](backup.md#what-a-restore-does).
+        /// [restore](cluster-backups.md#what-a-restore-does).
         HostRefused(Node, Cluster): "failed",
         /// A node of a later release reports a check that this manager does not know.
         NodeCheckFailed(Node, Cluster): "warning or failed",
@@ -211,13 +211,13 @@ codes! {
         BackupsPaused(ManagerState): "failed",
     }
     "Stacks, settings and stored documents" {
-        /// The [repository](git.md) that a stack follows cannot be read.
+        /// The [repository](../deploy/git.md) that a stack follows cannot be read.
         RepositoryUnreadable(Stack): "warning; failed after 15 minutes",
         /// Deploying a commit has failed.
         CommitNotDeployed(Stack): "failed; a warning for 15 minutes while it is tried again",
         /// A label or annotation has a [mistake](settings.md#mistakes).
         SettingInvalid(Service, Node, Document): "warning; failed if it leaves a route open",
-        /// A [stored document](troubleshoot.md#stored-documents) cannot be read.
+        /// A [stored document](doctor.md#stored-documents) cannot be read.
         DocumentDamaged(Document): "failed",
         /// A stored document was written by a later release.
         DocumentTooNew(Document): "failed",

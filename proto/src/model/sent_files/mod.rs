@@ -1,4 +1,4 @@
-//! Files beside a Compose file that travel with `skep apply` (docs/sent-files.md).
+//! Files beside a Compose file that travel with `skep apply` (docs/reference/sent-files.md).
 //!
 //! Each mounted path is one [`SentPart`], without the mounted paths below it. Its [`Listing`] and its content are an
 //! image that only nodes have. [`compare`] decides what a volume gets of them.

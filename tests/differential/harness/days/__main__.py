@@ -16,7 +16,7 @@ from days.steps import KINDS, Day
 from days.verdict import OPTIONAL
 from family import HOME
 
-MANUAL = "docs/compose-keys.md"
+MANUAL = "docs/reference/compose.md"
 
 
 def main() -> int:

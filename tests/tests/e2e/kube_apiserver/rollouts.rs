@@ -98,7 +98,7 @@ fn play(
     Ok(())
 }
 
-/// The differences that docs/kubernetes-rollouts.md lists.
+/// The differences that docs/reference/kubernetes.md lists.
 fn is_known_to_differ(kind: Kind, settings: &Value, step: Step, pods: &[Pod], revision: u64) -> bool {
     let partition = settings["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0) as usize;
     let awaits_update = |index: usize| {

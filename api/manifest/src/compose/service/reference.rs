@@ -1,4 +1,4 @@
-//! Writes `docs/compose-reference.md` by reading an example of each key, and checks that it is current.
+//! Writes `docs/reference/compose-keys.md` by reading an example of each key, and checks that it is current.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -12,27 +12,27 @@ const RECORD: &str = "SKEP_RECORD=1 cargo test -p skep-manifest --lib reference"
 
 const INTRODUCTION: &str = "\
 What `skep apply` and `skep stack deploy` do with each key of a service. The page is generated from their answers to the
-examples, so another value of a key may be refused, with its reason. [Compose keys](compose-keys.md) explains what
+examples, so another value of a key may be refused, with its reason. [Compose keys](compose.md) explains what
 differs from one host, and [settings](settings.md) has the `x-` keys and labels of skep.";
 
-const NAMES: &str = "compose-keys.md#names";
-const PORTS: &str = "compose-keys.md#ports";
-const NETWORKS: &str = "compose-keys.md#networks";
-const PRIVILEGES: &str = "compose-keys.md#privileges-and-dockers-socket";
-const OTHER: &str = "compose-keys.md#other-keys";
+const NAMES: &str = "compose.md#names";
+const PORTS: &str = "compose.md#ports";
+const NETWORKS: &str = "compose.md#networks";
+const PRIVILEGES: &str = "compose.md#privileges-and-dockers-socket";
+const OTHER: &str = "compose.md#other-keys";
 
 /// An example of each key, and the page that says more.
 const EXAMPLES: &[(&str, &str)] = &[
     ("annotations: {team: shop}", OTHER),
     ("attach: false", ""),
     ("blkio_config: {weight: 300}", ""),
-    ("build: .", "builds.md"),
+    ("build: .", "../deploy/builds.md"),
     ("cap_add: [NET_ADMIN]", ""),
     ("cap_drop: [ALL]", ""),
     ("cgroup: host", PRIVILEGES),
     ("cgroup_parent: shop.slice", ""),
     ("command: serve --port 80", ""),
-    ("configs: [site]", "apply.md"),
+    ("configs: [site]", "../deploy/apply.md"),
     ("container_name: shop", NAMES),
     ("cpu_count: 2", ""),
     ("cpu_percent: 50", ""),
@@ -45,7 +45,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("cpuset: 0-1", OTHER),
     ("credential_spec: {file: spec.json}", ""),
     ("depends_on: [db]", "updates.md#dependencies"),
-    ("deploy: {replicas: 3}", "updates.md"),
+    ("deploy: {replicas: 3}", "../deploy/updates.md"),
     ("develop: {watch: [{path: ., action: rebuild}]}", ""),
     ("device_cgroup_rules: ['c 1:3 mr']", PRIVILEGES),
     ("devices: [/dev/dri]", PRIVILEGES),
@@ -54,7 +54,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("dns_search: [example.com]", ""),
     ("domainname: example.com", OTHER),
     ("entrypoint: /start", ""),
-    ("env_file: shop.env", "apply.md"),
+    ("env_file: shop.env", "../deploy/apply.md"),
     ("environment: {MODE: live}", ""),
     ("expose: [80]", ""),
     ("extends: db", ""),
@@ -71,7 +71,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("label_file: shop.env", ""),
     ("labels: {team: shop}", ""),
     ("links: ['db:database']", NAMES),
-    ("logging: {driver: local}", "configure.md#logs-of-containers"),
+    ("logging: {driver: local}", "daemon.md#logs-of-containers"),
     ("mac_address: 02:42:ac:11:00:02", ""),
     ("mem_limit: 1g", OTHER),
     ("mem_reservation: 256m", OTHER),
@@ -90,14 +90,14 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("pre_start: [{command: /migrate}]", "updates.md#pre-deploy-steps"),
     ("pre_stop: [{command: /flush}]", OTHER),
     ("privileged: true", PRIVILEGES),
-    ("profiles: [debug]", "apply.md"),
+    ("profiles: [debug]", "../deploy/apply.md"),
     ("provider: {type: cloud}", ""),
     ("pull_policy: always", ""),
     ("read_only: true", ""),
-    ("restart: unless-stopped", "compose-keys.md#restarts"),
+    ("restart: unless-stopped", "compose.md#restarts"),
     ("runtime: nvidia", PRIVILEGES),
     ("scale: 3", OTHER),
-    ("secrets: [password]", "apply.md"),
+    ("secrets: [password]", "../deploy/apply.md"),
     ("security_opt: [no-new-privileges]", OTHER),
     ("shm_size: 256m", OTHER),
     ("stdin_open: true", ""),
@@ -105,14 +105,14 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("stop_signal: SIGINT", ""),
     ("storage_opt: {size: 20G}", ""),
     ("sysctls: {net.core.somaxconn: 1024}", ""),
-    ("tmpfs: /run", "storage.md"),
+    ("tmpfs: /run", "../deploy/storage.md"),
     ("tty: true", ""),
     ("ulimits: {nofile: 65536}", ""),
     ("use_api_socket: true", ""),
     ("user: '1000'", ""),
     ("userns_mode: host", OTHER),
     ("uts: host", PRIVILEGES),
-    ("volumes: ['data:/data']", "storage.md"),
+    ("volumes: ['data:/data']", "../deploy/storage.md"),
     ("volumes_from: [db]", ""),
     ("working_dir: /app", ""),
 ];
@@ -166,10 +166,10 @@ fn every_key_has_an_example() {
 
 #[test]
 fn the_page_is_current() {
-    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/compose-reference.md"), page());
+    let (path, page) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/compose-keys.md"), page());
     if std::env::var_os("SKEP_RECORD").is_some() {
         std::fs::write(&path, &page).unwrap();
     }
     let is_current = std::fs::read_to_string(path).is_ok_and(|kept| kept == page);
-    assert!(is_current, "docs/compose-reference.md is old: run {RECORD}");
+    assert!(is_current, "docs/reference/compose-keys.md is old: run {RECORD}");
 }

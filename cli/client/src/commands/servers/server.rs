@@ -121,7 +121,7 @@ impl Server {
                 kernel_version(fact("kernel")).is_some_and(|version| version < OLDEST_KERNEL),
                 format!("it runs Linux {}, and containers need {major}.{minor}", fact("kernel")),
             ),
-            (fact("systemd").is_empty(), "it has no systemd: install skep by hand (docs/install.md)".to_owned()),
+            (fact("systemd").is_empty(), "it has no systemd: install skep by hand (docs/start/install.md)".to_owned()),
             (fact("libc").is_empty(), "it has no glibc".to_owned()),
             (!fact("missing").is_empty(), format!("its kernel lacks the modules {}", fact("missing"))),
             (self.facts.is_silent(), "its daemon does not answer: see journalctl -u skep".to_owned()),
