@@ -39,6 +39,9 @@ const CONVERGENCE: Duration = Duration::from_secs(180);
 /// A converged cluster writes nothing for this long, after it has finished what it keeps for later.
 const QUIET: Duration = Duration::from_secs(15);
 
+/// A task starts after this time although its dependency does not run.
+const DEPENDENCY_WAIT: Duration = Duration::from_secs(60);
+
 /// The seconds that hardships last at least. After a death they last until the findings have been judged.
 const ORDEAL: (u64, u64) = (45, 100);
 
@@ -201,7 +204,7 @@ impl Run<'_> {
             self.until("idle services come to rest", convergence::is_at_rest)?;
             // A task may wait for a lost volume, or only for its turn in a running update.
             let waiting = convergence::waiting(&self.world);
-            self.pass(QUIET)?;
+            self.pass(if convergence::has_held_task(&self.world) { DEPENDENCY_WAIT + QUIET } else { QUIET })?;
             if waiting.is_subset(&convergence::waiting(&self.world)) || sys::elapsed() > deadline {
                 break;
             }

@@ -60,6 +60,12 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
     check(world)
 }
 
+/// Whether a task is prepared, and may not start yet.
+pub fn has_held_task(world: &World) -> bool {
+    let mut tasks = world.state.iter().flat_map(|state| state.tasks());
+    tasks.any(|task| (task.status.state, task.desired) == (TaskState::Ready, TaskState::Ready))
+}
+
 /// The tasks that are to run, and do not yet.
 pub fn waiting(world: &World) -> BTreeSet<TaskId> {
     world.state.iter().flat_map(|state| state.tasks()).filter(|task| is_waiting(task)).map(|task| task.id).collect()
