@@ -20,12 +20,12 @@ pub(super) fn plan(input: &Input<'_>, env: &mut Env<'_>) -> Plan {
         let mut replace = |version, start, restarts, env: &mut Env<'_>| {
             let creation = input.create_of(version, Creation::on_node(node, start, restarts), env);
             plan.groups.push(slot.replace(creation));
+            replaced += 1;
         };
         match judge(input, &slot, env) {
             Verdict::Occupied(occupant) => occupied.push(OccupiedSlot { number: 0, occupant, slot }),
             Verdict::Empty if is_wanted => replace(current, Start::Now, Vec::new(), env),
             Verdict::Replace { at, restarts } if is_wanted => {
-                replaced += 1;
                 replace(revision::of_replacement(input, &slot, 0), Start::not_before(at, env.now), restarts, env);
             }
             Verdict::Finished | Verdict::Wait { .. } if is_wanted && slot.is_outdated(input.service) => {

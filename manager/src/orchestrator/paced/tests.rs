@@ -219,6 +219,23 @@ fn daemons_that_are_deleted_or_unready_are_replaced_at_once() {
 }
 
 #[test]
+fn a_node_without_a_daemon_counts_as_unavailable() {
+    let mut agent = Workload::of(ServiceMode::Global, Order { pace: Some(ONE_BY_ONE), ..Order::default() });
+    assert_eq!(agent.release("b"), "AAb");
+    // The only pod that holds the rollout back goes, while a node that lacks one comes.
+    let broken = agent.pods()[2].node.unwrap();
+    let spare = agent.world.add_node("n3", |node| node.spec.availability = Availability::Drain);
+    let state = agent.world.view();
+    let set = |id, availability| {
+        let mut node = (**state.nodes().get(id).unwrap()).clone();
+        node.spec.availability = availability;
+        Change::update(&node)
+    };
+    agent.world.propose(vec![vec![set(broken, Availability::Drain), set(spare, Availability::Active)].into()]);
+    assert_eq!([agent.after(0), agent.delete(2)], ["AAb"; 2]);
+}
+
+#[test]
 fn an_applied_service_keeps_its_spec_through_a_drain_while_its_update_is_paused() {
     let mut web = Workload::with(ServiceMode::Replicated { replicas: 3 }, |spec| {
         spec.task.restarts_in_place = true;
