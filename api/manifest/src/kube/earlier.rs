@@ -67,9 +67,10 @@ pub fn read(
     let documents_of_others: Vec<Rc<Node>> =
         others.iter().map(|object| to_document(object, &mut pseudo, problems)).collect();
     let objects = objects_of(documents_of_others.iter().chain(&given), cluster, problems);
-    let (whole, pods, ..) = build::with_workloads(&objects, scope.stack, problems);
-    let namespaces =
-        cluster.is_current().then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods));
+    let (whole, pods, _, frontends) = build::with_workloads(&objects, scope.stack, problems);
+    let namespaces = cluster
+        .is_current()
+        .then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods, frontends));
     let mut known = Problems::new();
     let before =
         if others.is_empty() { Parts::default() } else { parts_before(earlier, scope.stack, cluster, &mut known) };

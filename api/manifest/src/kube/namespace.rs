@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
+use skep_proto::model::kube::backends::Frontend;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{self, KubeService, Policy, PolicyPeer};
 
+use super::frontends::Frontends;
 use super::object::Objects;
 use super::pod::{Context, Pod};
 use super::service::{Service, ServiceType};
@@ -57,6 +59,7 @@ pub fn applied(
     stack: &str,
     services: &[StackService],
     pods: Vec<namespace::Workload>,
+    frontends: Frontends,
 ) -> BTreeMap<String, AppliedPods> {
     let mut all: BTreeMap<String, AppliedPods> = BTreeMap::new();
     let mut of_first_model = Vec::new();
@@ -80,6 +83,7 @@ pub fn applied(
         let new = || AppliedPods { stack: stack.to_owned(), ..AppliedPods::default() };
         all.entry(objects.namespace_of(stack, written)).or_insert_with(new);
     }
+    let frontends = frontends.settled(services);
     for own in &objects.services {
         let needs_address = own.service_type != ServiceType::Headless && own.external_name.is_empty();
         let selects = |workload: &&Workload| {
@@ -90,7 +94,13 @@ pub fn applied(
         // These stay names of the workloads' own addresses, which take all ports.
         let is_alias = of_first_model.iter().any(selects) || (needs_address && own.ports.is_empty());
         if let Some(applied) = all.get_mut(&objects.namespace_of(stack, &own.meta.namespace)).filter(|_| !is_alias) {
-            applied.services.push(AppliedService { service: service(own), needs_address });
+            // Services of several namespaces may have one name.
+            let is_here =
+                |frontend: &&Frontend| applied.workloads.iter().any(|workload| workload.service == frontend.owner);
+            let mut frontends =
+                Vec::from_iter(frontends.get(&own.meta.name).into_iter().flatten().filter(is_here).cloned());
+            frontends.sort_by_cached_key(|frontend| serde_json::to_string(frontend).unwrap_or_default());
+            applied.services.push(AppliedService { service: KubeService { frontends, ..service(own) }, needs_address });
         }
     }
     for (written, policy) in &objects.policies {

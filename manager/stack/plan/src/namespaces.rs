@@ -1,8 +1,11 @@
 //! Plans what a stack adds to namespaces: the labels of its pods, its Services and its network policies.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use skep_docker_json::fields::diff;
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
+use skep_proto::model::kube::backends::Listener;
 use skep_proto::model::kube::namespace::TargetPort;
 use skep_proto::model::kube::selector::Selector;
 
@@ -75,7 +78,15 @@ fn service(AppliedService { service, needs_address }: &AppliedService) -> String
         TargetPort::Name(name) => format!("{}:{name}", port.port),
     });
     let reach = if *needs_address { format!("port {}", Vec::from_iter(ports).join(", ")) } else { "addresses".into() };
-    format!("{reach} of {}", if service.selector.is_empty() { "no pods".into() } else { selected(&service.selector) })
+    let frontends = BTreeSet::from_iter(service.frontends.iter().map(|frontend| match &frontend.listener {
+        Listener::Port(number) => format!(", published as {number}"),
+        Listener::Route(address) => format!(", at {address}"),
+    }));
+    let frontends = String::from_iter(frontends);
+    format!(
+        "{reach} of {}{frontends}",
+        if service.selector.is_empty() { "no pods".into() } else { selected(&service.selector) }
+    )
 }
 
 fn selected(selector: &Selector) -> String {

@@ -59,4 +59,26 @@ fn every_way_in_follows_the_endpoints() {
     leads_to("outside");
     let refusal = cluster.try_apply("default", &endpoints("127.0.0.1", 9090));
     assert!(refusal.contains("loopback"), "{refusal}");
+    an_applied_service_follows_the_labels_of_pods(&lab, &cluster);
+}
+
+fn an_applied_service_follows_the_labels_of_pods(lab: &Lab, cluster: &Cluster<'_>) {
+    let ports = json!([{"port": 80, "nodePort": 30081}]);
+    let items = [
+        workload("StatefulSet", "web", server(), json!({"replicas": 2})),
+        service("web", json!({"type": "NodePort", "selector": {"app": "web"}, "ports": ports})),
+        ingress("web", 80, json!({})),
+    ];
+    let folder = skep_tests::shared_folder();
+    let file = folder.path().join("web.json");
+    std::fs::write(&file, json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()).expect("it is ours");
+    lab.skep("m1", &format!("apply --wait=ready --stack shop -f {}", file.display())).expect("it runs");
+    cluster.run("-n shop label pod web-0 app=quarantine --overwrite");
+    eventually("port and route lead only to the other pod", || {
+        for node in ["m1", "w1"].repeat(4) {
+            let answers = [lab.http(node, 30081, "/")?, lab.curl(node, "http://web.test/")?];
+            ensure!(answers.iter().all(|answer| answer.trim() == "web-1"), "{node}: {answers:?}");
+        }
+        Ok(())
+    });
 }
