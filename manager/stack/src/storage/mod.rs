@@ -107,12 +107,18 @@ pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: Ho
 /// Rollbacks, `skep stack deploy` and clients of earlier releases have no checkout, and decide nothing.
 fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
     let mut result = Resolved::default();
+    // A path ties its whole group to a node.
+    let has_no_paths = wanted.services.values().flat_map(|spec| spec.mounts()).all(|mount| mount.host_path().is_none());
     for (name, spec) in &wanted.services {
         let Some(present) = state.service_named(name) else { continue };
         let spec = result.services.entry(name.clone()).or_insert_with(|| spec.clone());
+        let ran_anywhere = spec.storage.as_ref().is_some_and(|storage| storage.nodes.is_empty());
         let unsent = spec.inherit_storage(&present.spec, Rewrite::Deploy);
         if wanted.is_return {
             spec.inherit_storage(&present.spec, Rewrite::Rollback);
+            if ran_anywhere && spec.mounts().all(|mount| mount.host_path().is_none()) && has_no_paths {
+                spec.storage.iter_mut().for_each(|storage| storage.nodes.clear());
+            }
             result.warnings.extend(empty_start::after_rollback(&present.spec, spec));
         } else if !unsent.is_empty() {
             let paths = listed(&unsent, "and");

@@ -219,6 +219,21 @@ fn a_tree_keeps_its_volume_when_the_paths_around_it_change() {
 }
 
 #[test]
+fn a_rollback_that_drops_the_only_path_unties_the_service() {
+    let mut site = Site::new();
+    (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
+    site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
+    let first = skep_plan::Wanted {
+        services: [("demo_db".into(), site.spec("db").clone())].into(),
+        is_return: true,
+        ..Default::default()
+    };
+    site.apply(&["db: volumes: ['v:/v', './c:/c']"], "v: ").unwrap();
+    assert_eq!(site.nodes("db"), [id("m1")]);
+    assert_eq!(super::inherit(&first, &site.fake).services["demo_db"].storage.as_ref().unwrap().nodes, []);
+}
+
+#[test]
 fn on_a_node_a_relative_path_is_its_folder_until_it_is_imported() {
     let mut site = Site::new();
     let services = ["db: volumes: ['./db:/db', 'v:/v']", "web: volumes: ['v:/v']"];
