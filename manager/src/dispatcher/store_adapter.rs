@@ -11,6 +11,7 @@ use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::status::Reason;
+use skep_proto::model::task::RestartCondition;
 use skep_proto::model::transfer::VolumeOrders;
 use skep_proto::model::{
     Cluster, Document, DocumentId, Network, NetworkId, Node, NodeId, Service, ServiceId, TaskId, VolumeId, route,
@@ -169,6 +170,11 @@ impl ClusterView for State {
         for container in &mut task.containers {
             container.registry_auth =
                 logins.for_image(&service_labels, &container.image, container.registry_auth.take());
+        }
+        // Nodes do not know the mode, and would record the completion of a job as the failure of a server. The
+        // orchestrator retries a job.
+        if current.spec.mode.is_job() && task.restart.get_or_insert_default().condition == RestartCondition::Any {
+            task.restart.get_or_insert_default().condition = RestartCondition::None;
         }
         Some(Arc::new(AssignedSpec {
             key,
