@@ -174,7 +174,8 @@ impl Build<'_> {
         if is_second && !pod.host_network {
             let kept = frontends::kept(self.objects, &name, &services);
             kept.iter().for_each(|service| self.frontends.add_ports(service, &name));
-            endpoint.ports.extend(endpoint_and_names(workload, &kept, (&pod, true), problems).0.ports);
+            let ports = endpoint_and_names(workload, &kept, (&pod, true), problems).0.ports;
+            endpoint.ports.extend(ports.into_iter().filter(|port| port.mode == PublishMode::Ingress));
         }
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)

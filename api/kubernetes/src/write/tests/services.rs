@@ -102,3 +102,15 @@ async fn a_published_port_stays_with_its_service_when_its_workload_is_deleted() 
     accepted(&mut fake, "DELETE", &format!("{services}/site"), json!({})).await;
     assert_eq!(holder(&fake), "shop_pending");
 }
+
+#[tokio::test]
+async fn a_host_port_is_published_once() {
+    let (mut fake, mut pod) = (shop().await, example(known("Pod"), "edge"));
+    fake.add_pod_network();
+    pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]);
+    accepted(&mut fake, "POST", &collection(known("Pod")), pod).await;
+    assert_eq!(
+        Vec::from_iter(fake.service("shop_edge").unwrap().spec.ports().map(|port| port.published)),
+        [Some(8080)]
+    );
+}
