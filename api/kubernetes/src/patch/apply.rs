@@ -122,7 +122,9 @@ pub fn track(layout: Layout<'_>, old: &Value, new: &mut Value, manager: FieldMan
         return Ok(());
     }
     let (before, after) = (Index::of(layout, old), Index::of(layout, new));
-    let is_changed = |path: &Vec<String>| !is_item_itself(path) && before.find(path) != after.find(path);
+    let is_changed = |path: &Vec<String>| {
+        if is_item_itself(path) { before.find(path).is_none() } else { before.find(path) != after.find(path) }
+    };
     let changed: Paths = owned(layout, new, budget)?.into_iter().filter(is_changed).collect();
     owners
         .iter_mut()
