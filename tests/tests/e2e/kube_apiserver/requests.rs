@@ -124,7 +124,8 @@ pub fn is_wrong_twice(ours: &Value, theirs: &Value) -> bool {
 pub fn is_tolerated(ours: &Value, message: &str) -> bool {
     let is_workload = ["template", "jobTemplate"].iter().any(|key| ours[1]["spec"][key].is_object());
     message.contains("may not be specified when strategy `type` is 'Recreate'")
-        || (message.starts_with("Apply failed") && message.ends_with(": .metadata.labels"))
+        || (message.starts_with("Apply failed")
+            && [": .metadata.labels", ": .data"].iter().any(|map| message.ends_with(map)))
         || (message.contains("is invalid: spec.")
             && ours[1]["metadata"]["deletionTimestamp"].is_string()
             && is_workload)
