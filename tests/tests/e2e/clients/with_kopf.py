@@ -18,14 +18,15 @@ def configure(settings: kopf.OperatorSettings, **_: object) -> None:
     settings.admission.managed = "greetings.example.com"
 
 
-@kopf.on.mutate("greetings")
+# Without `persistent`, kopf removes its webhooks when it has time to stop.
+@kopf.on.mutate("greetings", persistent=True)
 def complete(spec: kopf.Spec, patch: kopf.Patch, warnings: list[str], **_: object) -> None:
     if "text" not in spec:
         patch.spec["text"] = "hello"
         warnings.append("the text is a default")
 
 
-@kopf.on.validate("greetings")
+@kopf.on.validate("greetings", persistent=True)
 def check(spec: kopf.Spec, **_: object) -> None:
     if spec["text"].isupper():
         raise kopf.AdmissionError("do not shout", code=400)
