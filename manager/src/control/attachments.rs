@@ -209,7 +209,7 @@ impl Control {
     /// Removes an attachment. Its addresses are free when this returns.
     async fn remove_attachment(&self, task: TaskRef) -> Result<(), ControlError> {
         for _ in 0..TRIES {
-            let state = self.parts.store.view();
+            let state = self.local_state();
             let Some(row) = state.row(task).filter(|row| !row.is_dead()) else { return Ok(()) };
             let change = match row.state {
                 TaskState::New => Change::Desire { task, if_version: row.version, to: TaskState::Remove },

@@ -165,13 +165,18 @@ impl Control {
         Arc::new(Signed { proposer, store, author })
     }
 
+    /// What this manager has applied, at the present time.
+    fn local_state(&self) -> Arc<State> {
+        Arc::new(self.parts.store.view().at((self.parts.clock)()))
+    }
+
     /// A state that includes every write acknowledged before this call.
     async fn read(&self) -> Result<Arc<State>, ControlError> {
         self.parts.raft.read_index(TIMEOUT).await.map_err(|error| match error {
             RaftError::Timeout(_) => ControlError::Timeout,
             _ => ControlError::NoLeader,
         })?;
-        Ok(self.parts.store.view())
+        Ok(self.local_state())
     }
 
     async fn change(&self, change: Change) -> Result<(), ControlError> {
@@ -194,7 +199,7 @@ impl Control {
         &self,
         make: impl Fn(&State) -> Result<Change, ControlError> + Send,
     ) -> Result<(), ControlError> {
-        if let Ok(change) = make(&self.parts.store.view())
+        if let Ok(change) = make(&self.local_state())
             && self.propose(change).await?.is_ok()
         {
             return Ok(());
@@ -217,7 +222,7 @@ impl Control {
         &self,
         make: impl Fn(&State) -> Result<Option<Group>, ControlError> + Send + Sync,
     ) -> Result<(), ControlError> {
-        latest::commit(&*self.parts.proposer, self.parts.store.view(), || self.read().boxed(), make).await
+        latest::commit(&*self.parts.proposer, self.local_state(), || self.read().boxed(), make).await
     }
 }
 
@@ -363,7 +368,7 @@ impl ControlPlane for Control {
     }
 
     fn state(&self) -> Arc<dyn ClusterState> {
-        Arc::new(state::View(self.parts.store.view()))
+        Arc::new(state::View(self.local_state()))
     }
     async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
         Ok(Arc::new(state::View(self.read().await?)))

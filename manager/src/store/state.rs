@@ -88,9 +88,15 @@ impl State {
         self.index
     }
 
-    /// The cluster's time: that of the latest entry. It never goes back.
+    /// The cluster's time: that of the latest entry, or of [`Self::at`]. It never goes back.
     pub fn now(&self) -> Timestamp {
         self.now
+    }
+
+    /// This version for a reader whose clock shows `now`. The latest entry of a quiet cluster may be days old.
+    #[must_use]
+    pub fn at(&self, now: Timestamp) -> Self {
+        Self { now: self.now.max(now), ..self.clone() }
     }
 
     /// The rolling digest, equal on all replicas that applied the same entries.

@@ -189,7 +189,8 @@ fn served_until(overview: &Overview, service: &ServiceOverview, task: &Task) -> 
     let has_worked = match task.status.state {
         TaskState::Complete => service.service.spec.mode.is_job() || life > restart_delay(service) + REPLACED_WITHIN,
         TaskState::Failed => life > LONG_LIFE,
-        state => state == TaskState::Shutdown,
+        // Without an exit code it has never started.
+        state => state == TaskState::Shutdown && task.status.exit_code.is_some(),
     };
     // A single restart in place begins an outage, and a series of them is one.
     let was_ready = task.status.state == TaskState::Running

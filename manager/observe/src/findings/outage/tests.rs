@@ -47,10 +47,12 @@ fn a_task_that_is_stuck_in_any_state_is_named_after_a_minute() {
 
 #[test]
 fn a_failed_attempt_does_not_restart_the_minute_and_an_update_does() {
-    for (end, findings) in [(TaskState::Failed, 1), (TaskState::Shutdown, 0)] {
+    let (stopped, never_started) = ((TaskState::Shutdown, Some(0), 0), (TaskState::Shutdown, None, 1));
+    for (end, exit_code, findings) in [(TaskState::Failed, Some(1), 1), stopped, never_started] {
         let mut world = web("w1", TaskState::Starting);
         pass(&mut world, 50);
         replace(&mut world, end);
+        world.tasks[0].status.exit_code = exit_code;
         pass(&mut world, 10);
         assert_eq!(problems(&world).len(), findings, "{end:?}");
     }
