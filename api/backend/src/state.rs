@@ -4,6 +4,7 @@ pub mod testing;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use skep_proto::model::document::{Kind, Unreadable};
@@ -28,6 +29,10 @@ pub trait ClusterState: Send + Sync + 'static {
     fn index(&self) -> u64;
     /// The cluster's time.
     fn now(&self) -> Timestamp;
+    /// How far that is ahead of this manager's clock, because a leader's clock was.
+    fn ahead(&self) -> Duration {
+        Duration::ZERO
+    }
     fn cluster(&self) -> Option<Arc<Cluster>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;

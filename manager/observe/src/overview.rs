@@ -87,6 +87,8 @@ pub struct Overview {
     /// Raft index of the state that it shows.
     pub index: u64,
     pub now: Timestamp,
+    /// See [`ClusterState::ahead`].
+    pub ahead: std::time::Duration,
     /// Managers first, then by name.
     pub nodes: Vec<NodeOverview>,
     /// By stack and name; those without a stack come last.
@@ -294,6 +296,7 @@ impl Overview {
         Self {
             index: state.index(),
             now,
+            ahead: state.ahead(),
             nodes,
             services,
             networks,

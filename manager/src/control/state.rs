@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use skep_backend::admission::{Review, Trial};
@@ -31,6 +32,10 @@ impl ClusterState for View {
 
     fn now(&self) -> Timestamp {
         self.0.now()
+    }
+
+    fn ahead(&self) -> Duration {
+        self.0.ahead()
     }
 
     fn cluster(&self) -> Option<Arc<Cluster>> {
@@ -207,4 +212,18 @@ fn objects(touched: &Touched, old: &State, new: &State) -> BTreeSet<ObjectId> {
         })
     });
     whole.chain(tasks).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_passes_without_entries_and_never_goes_back() {
+        let (state, day) = (State::default(), Duration::from_hours(24));
+        let later = state.at(state.now().after(day));
+        assert_eq!((later.now().since(state.now()), later.ahead()), (day, Duration::ZERO));
+        let set_back = View(Arc::new(later.at(state.now())));
+        assert_eq!((set_back.now(), set_back.ahead()), (later.now(), day));
+    }
 }

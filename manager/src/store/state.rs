@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
@@ -37,6 +38,8 @@ use super::table::Table;
 pub struct State {
     pub(super) index: u64,
     pub(super) now: Timestamp,
+    /// How far `now` is ahead of the reader's clock. It is not replicated.
+    pub(super) ahead: Duration,
     pub(super) rows: Rows<TaskRow>,
     pub(super) extras: OrdMap<u32, Arc<TaskExtra>>,
     /// IPv6 addresses of tasks on the network of the address in their row.
@@ -96,7 +99,11 @@ impl State {
     /// This version for a reader whose clock shows `now`. The latest entry of a quiet cluster may be days old.
     #[must_use]
     pub fn at(&self, now: Timestamp) -> Self {
-        Self { now: self.now.max(now), ..self.clone() }
+        Self { now: self.now.max(now), ahead: self.now.since(now), ..self.clone() }
+    }
+
+    pub fn ahead(&self) -> Duration {
+        self.ahead
     }
 
     /// The rolling digest, equal on all replicas that applied the same entries.

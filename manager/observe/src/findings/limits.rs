@@ -5,14 +5,13 @@ use std::time::Duration;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::volume::MAX_REPORTED;
 
-use crate::overview::{NodeOverview, Overview, ServiceOverview};
+use crate::overview::{NodeOverview, Overview};
 
 /// Smaller errors of a clock pass by themselves.
-const AHEAD: Duration = Duration::from_hours(24);
+const AHEAD: Duration = Duration::from_hours(1);
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
-    let schedules = overview.services.iter().filter_map(|service| schedule_ahead(overview, service));
-    overview.nodes.iter().filter_map(unreported_volumes).chain(schedules).collect()
+    overview.nodes.iter().filter_map(unreported_volumes).chain(schedule_ahead(overview)).collect()
 }
 
 fn unreported_volumes(one: &NodeOverview) -> Option<Finding> {
@@ -27,34 +26,31 @@ fn unreported_volumes(one: &NodeOverview) -> Option<Finding> {
     })
 }
 
-fn schedule_ahead(overview: &Overview, one: &ServiceOverview) -> Option<Finding> {
-    let (name, ahead) = (one.name(), one.service.runs?.decided_at.since(overview.now));
-    (ahead > AHEAD).then(|| Finding {
-        topic: format!("schedule-{name}"),
-        problem: format!("{name} will not run for {} hours", ahead.as_secs() / 3600),
-        cause: "It has run while a leader's clock was ahead, and no scheduled time runs twice.".into(),
-        advice: vec![Advice::text("Check the managers' clocks. Then remove the service, and create it again")],
+fn schedule_ahead(overview: &Overview) -> Option<Finding> {
+    let hours = overview.ahead.as_secs().div_ceil(3600);
+    (overview.ahead > AHEAD).then(|| Finding {
+        topic: "schedules".into(),
+        problem: format!("Scheduled jobs and backups may not run for {hours} hours"),
+        cause: "A leader's clock was that far ahead of this manager's, and the cluster's time never goes back.".into(),
+        advice: vec![Advice::text("Check the managers' clocks. Until then, start jobs and backups by hand")],
         since: overview.now,
-        ..Finding::new(Code::ScheduleAhead, Object::Service(name.to_owned()))
+        ..Finding::new(Code::ScheduleAhead, Object::Cluster)
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::service::ScheduledRuns;
-
     use super::*;
     use crate::overview::testing::{Observed, World};
 
     #[test]
     fn too_many_volumes_and_a_schedule_in_the_future_are_findings() {
         let mut world = World::new(&["m1"]);
-        world.add_service("nightly", 0);
         assert!(find(&world.overview()).is_empty());
-        let decided_at = world.overview().now.after(2 * AHEAD);
-        world.services[0].runs = Some(ScheduledRuns { decided_at, last_at: None, iteration: 0, succeeded_at: None });
         world.node("m1").description.local_volumes = (0..MAX_REPORTED).map(|number| number.to_string()).collect();
-        let codes = Vec::from_iter(find(&world.overview()).into_iter().map(|finding| finding.code));
+        let mut overview = world.overview();
+        overview.ahead = 2 * AHEAD;
+        let codes = Vec::from_iter(find(&overview).into_iter().map(|finding| finding.code));
         assert_eq!(codes, [Code::VolumesUnreported, Code::ScheduleAhead]);
     }
 }

@@ -131,8 +131,8 @@ codes! {
         UpdateRolledBack(Service): "warning",
         /// The last release of a stack has failed within the last hour, and its services were put back.
         ReleaseUndone(Stack): "warning",
-        /// A scheduled job does not run for over a day, because a leader's clock was ahead.
-        ScheduleAhead(Service): "failed",
+        /// Schedules wait for over an hour, because a leader's clock was ahead.
+        ScheduleAhead(Cluster): "failed",
     }
     "Routes and certificates" {
         /// A node's gateway does not run, for example because another program has its port.
