@@ -249,6 +249,19 @@ async fn a_leased_container_that_changed_its_user_dies_with_its_shim() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn a_lease_ends_also_while_the_shim_hangs() {
+    let w = World::new().await;
+    let shim = Pid::from_raw(w.node.shim_of(w.id)).unwrap();
+    w.lease(Duration::from_millis(500)).await;
+    kill_process(shim, Signal::STOP).unwrap();
+    eventually_async("the guard freezes the container", async || w.is_frozen()).await;
+    kill_process(shim, Signal::CONT).unwrap();
+    w.lease(LONG).await;
+    w.counts().await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn health_checks_of_a_frozen_container_do_not_count() {
     let (interval, timeout) = (Duration::from_millis(10), Duration::from_millis(50));
     let check = Healthcheck { test: vec!["CMD".into(), "true".into()], interval, timeout, ..Healthcheck::default() };

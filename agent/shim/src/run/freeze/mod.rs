@@ -120,6 +120,9 @@ impl Freezing {
         let enforcer = self.enforcer.as_mut()?;
         let now = boot_time();
         self.reasons.advance(now);
+        if self.guard.as_mut().is_some_and(|guard| guard.watch(self.reasons.lease_end(), now)) {
+            enforcer.forget_state();
+        }
         let target = self.reasons.target();
         enforcer.enforce(target, now, self.reasons.next_deadline()).then_some(target)
     }
@@ -132,6 +135,7 @@ impl Freezing {
         } else if let (None, Some(enforcer)) = (&self.guard, &self.enforcer) {
             let guard = Guard::start(enforcer.freezer.dir());
             self.guard = Some(guard.map_err(|e| format!("starting the guard of the lease: {e}"))?);
+            self.apply();
         }
         Ok(())
     }
@@ -157,7 +161,8 @@ impl Shim {
     }
 
     pub(super) fn set_leases(&mut self, leases: Leases) -> Result<(), String> {
-        self.prepare_freezing()?;
+        // The guard may have frozen the container a moment after the last renewal.
+        self.prepare_freezing()?.forget_state();
         let ends = leases.until_nanos.into_iter().map(|(volume, until)| (volume, Duration::from_nanos(until)));
         self.freezing.reasons.set_leases(ends.collect());
         self.freezing.apply();

@@ -95,6 +95,11 @@ impl Reasons {
         !self.leases.is_empty()
     }
 
+    /// The earliest end of a lease, unless it has passed or the container is being killed.
+    pub fn lease_end(&self) -> Option<Duration> {
+        self.leases.values().copied().min().filter(|until| *until > self.now && !self.is_killed)
+    }
+
     pub fn is_expired(&self) -> bool {
         self.leases.values().any(|until| *until <= self.now)
     }
