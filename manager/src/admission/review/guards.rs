@@ -4,11 +4,12 @@ use skep_backend::admission::Review;
 use skep_proto::command_line::quote;
 use skep_proto::labels::{ROUTE_LABEL, STACK_LABEL};
 use skep_proto::model::route::filters::forward_auth::Server;
-use skep_proto::model::route::{self, Route};
+use skep_proto::model::route::{self, Route, Tls};
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{NetworkId, ServiceSpec};
+use skep_proto::model::{NetworkId, Service, ServiceSpec};
 
 use crate::admission::routes::closed;
+use crate::gateway::renewal;
 use crate::gateway::status::lacks_authenticator;
 use crate::store::State;
 
@@ -33,8 +34,17 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
     review.faults.extend(added().filter(has_new_server).find_map(|route| unanswered(route, state)));
     let filters = added().filter_map(|route| route.filters.as_deref());
     let headers = filters.flat_map(|own| own.request_headers.iter().chain(&own.response_headers));
-    review.warnings.extend(headers.filter(|header| header.has_unknown_variable()).map(|header| {
-        format!("service {name}: the header {} has an unknown variable, which is sent as text", header.name)
+    review.warnings.extend(headers.filter_map(|header| {
+        let variable = header.unknown_variable()?;
+        Some(format!(
+            "service {name}: the header {} has the unknown variable ${variable}, which is sent as text",
+            header.name
+        ))
+    }));
+    let is_new_site =
+        |route: &&Route| is_plain_at_first(route, state) && old.iter().all(|known| known.host != route.host);
+    review.notes.extend(added().find(is_new_site).map(|route| {
+        format!("{} answers over plain HTTP until it has a certificate: `skep route ls` shows when", route.host)
     }));
     let is_opened = |route: &&Route| {
         let address = route.address();
@@ -76,12 +86,20 @@ fn as_authenticator(spec: &ServiceSpec, (old, new): (&[Route], &[Route]), state:
     })
 }
 
+/// A route that asks for a password or a session is closed until then.
+fn is_plain_at_first(route: &Route, state: &State) -> bool {
+    let has_certificate =
+        || renewal::record(state, &route.host).ok().flatten().is_some_and(|record| !record.pem.0.is_empty());
+    route.tls == Tls::Acme && route.basic_auth.is_empty() && route.forward_auth().is_none() && !has_certificate()
+}
+
 fn unanswered(route: &Route, state: &State) -> Option<String> {
     Some(format!("the route {} would answer 503: {}", route.address(), lacks_authenticator(state, route)?))
 }
 
-/// The first way around a guard of each kind: another route, a published port, a network.
-fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 3] {
+/// The first way around a guard of each kind: another route, a published port, a network. The last is a way
+/// that this service has around the guard of another one.
+fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 4] {
     let routes = route::read_named(&spec.annotations.labels).unwrap_or_default();
     let guarded = || routes.iter().filter(|(_, route)| route.has_guard());
     // The entries of a list in `x-route` have numbers, and plainly their own options.
@@ -105,18 +123,29 @@ fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 3] {
         ))
     });
     let by_network = guarded().find(|(_, route)| route.forward_auth().is_some()).and_then(|(_, route)| {
-        let own =
-            Vec::from_iter(spec.task.networks.iter().map(|on| &on.target).filter(|id| id.parse::<NetworkId>().is_ok()));
-        let mut others =
-            state.services().values().filter(|other| !other.pending_delete && is_foreign(spec, &other.spec));
-        let other = others.find(|other| other.spec.task.networks.iter().any(|on| own.contains(&&on.target)))?;
+        let other = state.services().values().find(|other| is_foreign_neighbour(spec, other))?;
         Some(format!(
             "{} shares a network with it, and can claim to be any user past the forward-auth of {}",
             other.spec.annotations.name,
             route.address()
         ))
     });
-    [by_route, by_port, by_network]
+    let mut asking = state.routes().filter(|(route, _)| route.forward_auth().is_some());
+    let to_other = asking.find(|(_, other)| is_foreign_neighbour(spec, other)).map(|(route, other)| {
+        format!(
+            "it shares a network with {}, and can claim to be any user past the forward-auth of {}",
+            other.spec.annotations.name,
+            route.address()
+        )
+    });
+    [by_route, by_port, by_network, to_other]
+}
+
+fn is_foreign_neighbour(spec: &ServiceSpec, other: &Service) -> bool {
+    let mut own = spec.task.networks.iter().map(|on| &on.target).filter(|id| id.parse::<NetworkId>().is_ok());
+    !other.pending_delete
+        && is_foreign(spec, &other.spec)
+        && own.any(|id| other.spec.task.networks.iter().any(|on| on.target == *id))
 }
 
 fn is_foreign(spec: &ServiceSpec, other: &ServiceSpec) -> bool {

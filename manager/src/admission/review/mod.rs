@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_backend::admission::Review;
+use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec};
+use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec, route, volume};
 
 use super::ports;
 use super::services::pod_security;
@@ -41,12 +42,9 @@ pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: 
     if let Some(spec) = after {
         of_ports(&mut review, spec, before, state);
         of_allowances(&mut review, spec, before, state);
-        if sleeps_behind_ports(spec) && !before.is_some_and(sleeps_behind_ports) {
-            review.warnings.push(format!(
-                "service {}: only its routes wake it from zero tasks or keep it awake, not its published ports",
-                spec.annotations.name
-            ));
-        }
+        let known = before.map(surprises).unwrap_or_default();
+        let added = surprises(spec).into_iter().filter(|text| !known.contains(text));
+        review.warnings.extend(added.map(|text| format!("service {}: {text}", spec.annotations.name)));
         let violated = pod_security(spec, state).and_then(|policy| policy.warn.judge_service(spec, before));
         review.warnings.extend(violated.map(|text| format!("service {} would violate {text}", spec.annotations.name)));
     }
@@ -77,8 +75,30 @@ fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec
     }));
 }
 
-fn sleeps_behind_ports(spec: &ServiceSpec) -> bool {
-    spec.ports().next().is_some() && Autoscale::of(spec).is_some_and(|autoscale| autoscale.min == 0)
+/// Settings that do not do what they seem to.
+fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
+    let (labels, platforms) = (&spec.annotations.labels, &spec.task.placement.platforms);
+    let sleeps = Autoscale::of(spec).is_some_and(|autoscale| autoscale.min == 0);
+    let all = [
+        (
+            sleeps && spec.ports().next().is_some(),
+            "only its routes wake it from zero tasks or keep it awake, not its published ports",
+        ),
+        (
+            sleeps && route::of(labels).iter().any(|route| route.weight.is_some()),
+            "a route with a weight does not wake it from zero tasks while another service answers",
+        ),
+        (
+            labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| policy == volume::MOVE),
+            "the volume policy move starts a task elsewhere without its data: write empty, or follow to move the data",
+        ),
+        // The docker CLI leaves out the architecture arm.
+        (
+            !platforms.is_empty() && platforms.iter().all(|platform| platform.architecture.is_empty()),
+            "its platform names no architecture: an image for 32-bit ARM needs a constraint on node.platform.arch",
+        ),
+    ];
+    all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
 }
 
 fn open_database(service: &str, port: &PortConfig) -> Option<String> {

@@ -5,8 +5,9 @@ mod updates;
 
 use skep_backend::admission::Review;
 use skep_backend::control::ServiceUpdate;
+use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::feature::CLUSTER_VERSION;
-use skep_proto::model::node::{ManagerMembership, WireGuard};
+use skep_proto::model::node::{ManagerMembership, Platform, WireGuard};
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{ServiceId, ServiceMode, ServiceSpec};
 
@@ -83,9 +84,18 @@ fn expect(world: &mut World, spec: ServiceSpec, part: Result<&str, &str>) {
 }
 
 #[test]
-fn a_published_port_of_a_service_that_scales_to_zero_gets_one_warning() {
-    let (mut world, web) =
-        (cluster(), spec("web", "8080:80 skep.route=a.test skep.autoscale.min=0 skep.autoscale.max=2"));
-    assert!(write(&mut world, web.clone()).unwrap().warnings.concat().contains("not its published ports"));
-    assert_eq!(write(&mut world, web).unwrap().warnings, [""; 0]);
+fn a_surprising_setting_gets_one_warning() {
+    let sleeping = |more| spec("web", &format!("{more} skep.route=a.test skep.autoscale.min=0 skep.autoscale.max=2"));
+    let mut arm = spec("web", "");
+    arm.task.placement.platforms.push(Platform { os: "linux".into(), architecture: String::new() });
+    for (web, part) in [
+        (sleeping("8080:80"), "not its published ports"),
+        (sleeping("skep.route.group=a skep.route.weight=5"), "a route with a weight"),
+        (spec("web", &format!("{VOLUME_POLICY_LABEL}=move")), "without its data"),
+        (arm, "32-bit ARM"),
+    ] {
+        let mut world = cluster();
+        expect(&mut world, web.clone(), Ok(part));
+        expect(&mut world, web, Ok(""));
+    }
 }

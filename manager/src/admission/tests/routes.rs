@@ -81,6 +81,16 @@ fn each_change_of_who_answers_forward_auth_is_named() {
     let networks = vec![NetworkAttachmentSpec { target: world.add_network("net").to_string(), ..Default::default() }];
     world.add_service("blog", ONE, |spec| spec.task.networks.clone_from(&networks));
     let mut web = spec("web", ASKS);
-    web.task.networks = networks;
+    web.task.networks.clone_from(&networks);
     expect(&mut world, web, Ok("blog shares a network"));
+    let mut later = spec("wiki", "");
+    later.task.networks = networks;
+    expect(&mut world, later, Ok("it shares a network with web"));
+}
+
+#[test]
+fn a_new_site_is_told_once_that_it_begins_without_https() {
+    let (mut world, web) = (cluster(), spec("web", "skep.route=shop.example.com"));
+    assert!(write(&mut world, web.clone()).unwrap().notes.concat().contains("plain HTTP"));
+    assert_eq!(write(&mut world, web).unwrap().notes, [""; 0]);
 }
