@@ -230,6 +230,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
             for stack in &stacks {
                 remove(client, stack).await?;
             }
+            super::service::advise_of_kept_logs();
         }
     }
     Ok(())

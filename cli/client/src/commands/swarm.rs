@@ -352,5 +352,6 @@ async fn print_join_command(client: &Client, role: &str) -> anyhow::Result<()> {
     println!(
         "To add a {role} to this swarm, run the following command:\n\n    skep swarm join --token {token} {address}\n"
     );
+    advise("keep the token secret: every node that serves routes gets the TLS keys of all of them.");
     Ok(())
 }

@@ -186,12 +186,10 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
                     eprintln!("{node} had the volume {name}: its tasks wait until `skep volume use {name} NODE`");
                 }
             }
-            if force {
-                advise(
-                    "a node has the secrets of its tasks, and keys of routes and backups. If others may have it, \
-                    replace them (SECURITY.md). Nodes whose daemon is down accept its traffic until they are back.",
-                );
-            }
+            advise(
+                "a node has the secrets of its tasks, and keys of routes and backups. If others may have it, \
+                replace them (SECURITY.md). Nodes whose daemon is down accept its traffic until they are back.",
+            );
         }
     }
     Ok(())

@@ -49,6 +49,7 @@ inspect() {
   if has mkfs.xfs; then echo xfsprogs=installed; elif has apt-get || has dnf || has zypper; then echo xfsprogs=available; fi
   echo "firewall=$(firewall)"
   [ -z "$program" ] || echo "installed=$("$program" --version)"
+  if dpkg -s skep >/dev/null 2>&1 || rpm -q skep >/dev/null 2>&1; then echo packaged=yes; fi
   echo "programs=$(sum "/proc/$(unit MainPID)/exe") $(sum "$bin/skep-shim")"
   echo "received=$(sum "$bin/.skep.new") $(sum "$bin/.skep-shim.new")"
   status

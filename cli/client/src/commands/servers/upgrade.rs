@@ -63,6 +63,9 @@ pub async fn run(command: UpgradeFlags, client: impl FnOnce() -> anyhow::Result<
             [server.hostname(), &node.spec.role, server.facts.get("installed"), steps].map(str::to_owned);
         plan.row([server.destination.to_string(), name, role, installed, steps]);
     }
+    if let Some(server) = servers.iter().find(|server| server.facts.get("packaged") == "yes") {
+        eprintln!("warning: the package manager of {} will still list the earlier version of skep", server.destination);
+    }
     if !flags.approve(&plan)? {
         return Ok(());
     }

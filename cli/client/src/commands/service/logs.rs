@@ -23,6 +23,7 @@ use crate::client::{Client, encode, is_not_found, whole};
 use crate::commands::container::LogFlags;
 use crate::commands::history::logs::{NoHistory, Search, Style, print};
 use crate::commands::history::{Subject, TimeFlags};
+use crate::output::advise;
 use crate::output::human::short_id;
 
 /// The keys in a line's details that name its origin (swarmkit).
@@ -73,6 +74,11 @@ pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
     // Following it ends with its container.
     let is_whole_task = matches!(subject, Subject::Task(_)) && flags.grep.is_none();
     if let Some(path) = path.as_ref().filter(|_| details || has_tail_of_each || is_whole_task) {
+        if has_tail_of_each && !is_whole_task {
+            advise(
+                "as with Docker, --tail counts for each listed task. With `--grep .` it counts in the whole history.",
+            );
+        }
         return print_existing(&flags, client, path, raw, digits).await;
     }
     anyhow::ensure!(!details, "no such task or service: {}; --details needs one that exists", flags.service);

@@ -35,6 +35,7 @@ use super::history::{Subject, failures, load};
 use super::tasks::port_text;
 use super::{TaskFlags, each, filter_pairs, filters, remove_each};
 use crate::client::{Client, parse};
+use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::human::short_id;
 use crate::output::table::Table;
@@ -216,7 +217,10 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<Exi
         Action::Logs(flags) => logs::run(flags, client).await?,
         Action::Failures { service, flags } => failures::run(Subject::Service(service), flags, client).await?,
         Action::Metrics { service, flags } => load::run(Subject::Service(service), flags, client).await?,
-        Action::Rm { services } => remove_each(client, "/services", &services).await?,
+        Action::Rm { services } => {
+            remove_each(client, "/services", &services).await?;
+            advise_of_kept_logs();
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -227,17 +231,25 @@ async fn rebalance(client: &Client, mut services: Vec<String>, all: bool, detach
         let replicated = found.into_iter().filter(|service| service.spec.mode.replicated.is_some());
         services = replicated.map(|service| service.spec.name).collect();
     }
+    let unless_removed = |error| if all && is_not_found(&error) { Ok(()) } else { Err(error) };
     for service in &services {
-        client.call(Method::POST, &format!("/skep/services/{service}/rebalance"), None).await?;
-        println!("{service}");
+        match client.call(Method::POST, &format!("/skep/services/{service}/rebalance"), None).await {
+            Ok(_) => println!("{service}"),
+            Err(error) => unless_removed(error)?,
+        }
     }
     if detach {
         return Ok(());
     }
     for service in &services {
-        while get(client, service).await?.spec.labels.get(REBALANCE_LABEL).is_some_and(|value| value == "once") {
-            tokio::time::sleep(POLL).await;
-        }
+        until_rebalanced(client, service).await.or_else(unless_removed)?;
+    }
+    Ok(())
+}
+
+async fn until_rebalanced(client: &Client, service: &str) -> anyhow::Result<()> {
+    while get(client, service).await?.spec.labels.get(REBALANCE_LABEL).is_some_and(|value| value == "once") {
+        tokio::time::sleep(POLL).await;
     }
     Ok(())
 }
@@ -380,4 +392,9 @@ fn replicas_of(service: &Service) -> String {
         0 => shown,
         most => format!("{shown} (max {most} per node)"),
     }
+}
+
+/// A secret that a service has logged is not removed with it.
+pub(super) fn advise_of_kept_logs() {
+    advise("the logs stay on the nodes, for seven days by default: `skep service logs` still shows them.");
 }

@@ -69,6 +69,14 @@ pub fn given_up(service: &Service, tasks: &[&Task]) -> Option<Duration> {
     Some(policy.delay.and_then(|nanos| u64::try_from(nanos).ok()).map_or(DELAY, Duration::from_nanos) + GRACE)
 }
 
+/// Explains a service whose command ends without an error, and is started again.
+pub fn early_exit(service: &Service, tasks: &[&Task]) -> Option<String> {
+    let has = |state: &str| tasks.iter().any(|task| task.status.state == state);
+    let is_restarted = ["", "any"].contains(&&*restart_policy(service).condition) && !service.spec.mode.is_job();
+    (is_restarted && has("complete") && !has("running"))
+        .then(|| "its command exits with 0; one that runs once needs --mode replicated-job".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
@@ -102,5 +110,11 @@ mod tests {
         assert_eq!(given_up(&limited, &[&bad]), Some(Duration::from_secs(11)));
         assert_eq!(given_up(&service(json!({"Condition": "on-failure"})), &[&bad]), None);
         assert_eq!(given_up(&once, &[&task("complete", 1, 0)]), None);
+    }
+
+    #[test]
+    fn a_command_that_exits_with_0_is_explained_if_it_is_restarted() {
+        let explain = |condition| early_exit(&service(json!({"Condition": condition})), &[&task("complete", 1, 0)]);
+        assert_eq!(["any", "none"].map(|condition| explain(condition).is_some()), [true, false]);
     }
 }

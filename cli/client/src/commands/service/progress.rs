@@ -155,7 +155,11 @@ async fn fetch_progress(client: &Client, service: &str) -> anyhow::Result<Servic
         name: found.spec.name.clone(),
         wanted: outcome::wanted(&found, live.len()),
         running: live.iter().filter(|task| [goal, "complete"].contains(&&*task.status.state)).count(),
-        trouble: live.iter().find_map(error_of).or_else(|| outcome::failed(&all).map(outcome::end_of)),
+        trouble: live
+            .iter()
+            .find_map(error_of)
+            .or_else(|| outcome::failed(&all).map(outcome::end_of))
+            .or_else(|| outcome::early_exit(&found, &all)),
         given_up: outcome::given_up(&found, &all),
         update: update.map(|update| update.state.clone()),
         is_job: found.spec.mode.is_job(),
