@@ -10,21 +10,30 @@ use crate::host;
 
 /// How long a manager may take to accept a connection.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the checks of the disk may take. A manager waits 30 s for the whole report.
+const DISK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl NodeEngine {
     pub(super) async fn doctor(&self, question: &Question) -> Report {
         let began = (self.inner.clock)().0;
         let engine = self.clone();
         let local = skep_io::task::spawn_blocking(move || (host::kernel(), engine.check_resources().checks));
+        let local = tokio::time::timeout(DISK_TIMEOUT, local);
         let examined = self.runner.network.examine(question).await;
         let managers = question.members.iter().filter(|member| Some(&member.id) != examined.node.as_ref());
         let reached = join_all(managers.filter_map(|member| Some(manager(member, member.manager?)))).await;
-        let (mut checks, storage) = local.await.unwrap_or_default();
+        let (mut checks, storage) =
+            local.await.map_or_else(|_| (Vec::new(), vec![hanging_disk()]), Result::unwrap_or_default);
         checks.extend(reached);
         checks.extend(examined.checks);
         checks.extend(storage);
         Report { began, ended: (self.inner.clock)().0, checks, known: examined.known }
     }
+}
+
+fn hanging_disk() -> Check {
+    let seen = format!("the disk has not answered for {} s", DISK_TIMEOUT.as_secs());
+    Check::failed("storage", seen, "look for errors of the disk in `dmesg`, and drain the node if it stays so")
 }
 
 async fn manager(member: &Member, address: std::net::SocketAddr) -> Check {

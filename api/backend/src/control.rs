@@ -470,6 +470,9 @@ pub enum ControlError {
     /// This node is a manager, but cannot run as one at present.
     #[error("this node's manager has stopped: {0}. It keeps trying to start; until then use another manager")]
     ManagerStopped(String),
+    /// The stored membership cannot be used at present.
+    #[error("this node cannot return to its cluster: {0}. It keeps trying")]
+    CannotResume(String),
     #[error(
         "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one."
     )]
@@ -488,7 +491,10 @@ pub enum ControlError {
     )]
     NoLeader,
     /// No answer in time; the change may have been committed.
-    #[error("the managers did not answer in time; the change may still take effect: look before you repeat it")]
+    #[error(
+        "the managers did not answer in time; the change may still take effect: look before you repeat it. \
+         `skep doctor` names a full disk or a missing manager"
+    )]
     Timeout,
     #[error("{kind} {reference} not found")]
     NotFound {

@@ -156,6 +156,7 @@ impl From<ControlError> for ApiError {
             ControlError::NotInSwarm
             | ControlError::NotManager
             | ControlError::ManagerStopped(_)
+            | ControlError::CannotResume(_)
             | ControlError::AlreadyInSwarm
             | ControlError::Locked
             | ControlError::NodeUnreachable { .. } => StatusCode::SERVICE_UNAVAILABLE,

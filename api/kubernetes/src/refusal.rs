@@ -169,6 +169,7 @@ impl From<ControlError> for Refusal {
             ControlError::NotInSwarm
             | ControlError::NotManager
             | ControlError::ManagerStopped(_)
+            | ControlError::CannotResume(_)
             | ControlError::Locked
             | ControlError::NoLeader
             | ControlError::NodeUnreachable { .. } => (503, "ServiceUnavailable"),

@@ -25,7 +25,7 @@ impl Backend {
     pub async fn cluster_images(&self) -> Result<ClusterImages, BackendError> {
         let nodes = match self.control() {
             Ok(control) => control.nodes().await?,
-            Err(ControlError::NotInSwarm) => {
+            Err(ControlError::NotInSwarm | ControlError::CannotResume(_)) => {
                 let (info, report) = (self.engine.info().await?, self.engine.storage().await?);
                 return Ok(join(vec![(info.name, Ok(report))]));
             }

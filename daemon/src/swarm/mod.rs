@@ -485,7 +485,12 @@ impl Swarm for NodeSwarm {
         if self.is_locked() {
             return Err(ControlError::Locked);
         }
-        self.member.load_full().ok_or(ControlError::NotInSwarm)?.control()
+        let absence = || {
+            self.error
+                .load_full()
+                .map_or(ControlError::NotInSwarm, |error| ControlError::CannotResume(error.to_string()))
+        };
+        self.member.load_full().ok_or_else(absence)?.control()
     }
 
     async fn needed_volumes(&self, names: Vec<String>) -> Result<Vec<String>, ControlError> {

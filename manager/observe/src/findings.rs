@@ -31,6 +31,7 @@ pub mod way_in;
 
 pub(crate) use health::code_of_check;
 pub(crate) use nodes::no_leader;
+pub(crate) use outage::may_serve;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -108,6 +108,8 @@ pub struct Overview {
     pub restored_at: Option<Timestamp>,
     /// By host: the end of its certificate, and why both kinds of challenge have not brought a new one.
     pub failing_certificates: BTreeMap<String, (Timestamp, OrderFailure)>,
+    /// By host.
+    pub failing_revocations: BTreeMap<String, OrderFailure>,
     /// `None` unless the cluster keeps DNS records or a floating address.
     pub way_in: Option<crate::findings::way_in::WayInOverview>,
     pub documents: DocumentChecks,
@@ -285,14 +287,17 @@ impl Overview {
         let mut volumes = state.volumes();
         volumes.sort_by(|a, b| a.name().cmp(b.name()));
         let state_backups = state.cluster().and_then(|cluster| cluster.state_backups.clone());
-        let failing = |document: &Arc<skep_proto::model::Document>| {
-            let CertificateRecord { expires, failure, .. } = document.read().ok()?;
-            Some((
-                document.name().to_owned(),
-                (expires, failure.filter(|failure| failure.count > 1 || failure.is_limited)?),
-            ))
-        };
-        let failing_certificates = state.documents(&Kind::Certificate.prefix()).iter().filter_map(failing).collect();
+        let (mut failing_certificates, mut failing_revocations) = (BTreeMap::new(), BTreeMap::new());
+        for document in state.documents(&Kind::Certificate.prefix()) {
+            let Ok(CertificateRecord { expires, renew_at, failure, leaked, .. }) = document.read() else { continue };
+            let Some(failure) = failure.filter(|failure| failure.count > 1 || failure.is_limited) else { continue };
+            if !leaked.is_empty() {
+                failing_revocations.insert(document.name().to_owned(), failure.clone());
+            }
+            if leaked.is_empty() || renew_at <= now {
+                failing_certificates.insert(document.name().to_owned(), (expires, failure));
+            }
+        }
         Self {
             index: state.index(),
             now,
@@ -305,6 +310,7 @@ impl Overview {
             failed_restores: crate::findings::exposure::failed_restores(state),
             state_backups,
             failing_certificates,
+            failing_revocations,
             way_in: crate::findings::way_in::stored(state),
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),

@@ -29,6 +29,7 @@ fn of_service(snapshot: &Snapshot, service: &ServiceOverview) -> TopService {
         condition: service.condition.as_str().to_owned(),
         running: service.counts.running,
         desired: service.counts.desired,
+        unknown: service.tasks.iter().filter(|task| findings::may_serve(&snapshot.overview, task)).count() as u64,
         completed: service.counts.completed,
         image: service.image().to_owned(),
         cpu,

@@ -106,6 +106,7 @@ pub(super) fn status(error: &ControlError) -> Status {
         ControlError::NotInSwarm
         | ControlError::NotManager
         | ControlError::ManagerStopped(_)
+        | ControlError::CannotResume(_)
         | ControlError::AlreadyInSwarm
         | ControlError::Locked
         | ControlError::NotLocked

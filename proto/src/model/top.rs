@@ -24,6 +24,8 @@ pub struct TopService {
     pub condition: String,
     pub running: u64,
     pub desired: u64,
+    /// Tasks that ran when their node last reported, on a host that may still be up.
+    pub unknown: u64,
     /// Tasks of a job's latest run that have succeeded.
     pub completed: u64,
     pub image: String,

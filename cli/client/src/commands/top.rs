@@ -48,14 +48,14 @@ fn render(top: &Top) -> Vec<String> {
     lines.extend(top.findings.iter().flat_map(finding));
     let mut services = Table::new(&["SERVICE", "TASKS", "STATE", "CPU", "MEMORY", "IMAGE"]);
     for service in &top.services {
-        let TopService { name, condition, running, desired, completed, image, cpu, memory } = service;
+        let TopService { name, condition, running, desired, unknown, completed, image, cpu, memory } = service;
         let used = |text: String| if *memory == 0 { "-".to_owned() } else { text };
         // The desired tasks of a job are those that may run at once.
         let (tasks, all) =
             if condition == "completed" { (completed, desired.max(completed)) } else { (running, desired) };
         let cells = [
             name.clone(),
-            format!("{tasks}/{all}"),
+            if *unknown == 0 { format!("{tasks}/{all}") } else { format!("{tasks}/{all} ({unknown} unknown)") },
             condition.clone(),
             used(percent(*cpu)),
             used(bytes(*memory)),
@@ -157,5 +157,11 @@ mod tests {
             ]
         );
         assert!(lines.iter().any(|line| line.starts_with("web") && line.contains("0/1")), "{lines:?}");
+    }
+
+    #[test]
+    fn tasks_of_a_silent_node_are_not_shown_as_stopped() {
+        let services = vec![TopService { desired: 2, unknown: 2, ..TopService::default() }];
+        assert!(render(&Top { services, ..Top::default() }).concat().contains("0/2 (2 unknown)"));
     }
 }

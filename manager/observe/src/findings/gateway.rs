@@ -30,15 +30,27 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         ..about_node(Code::GatewayDown, node)
     });
     let of_routes = own_certificates(overview).chain(closed_routes(overview)).chain(ignored_guards(overview));
-    of_nodes.chain(certificates(overview)).chain(of_routes).chain(unreadable_routes(overview)).collect()
+    of_nodes
+        .chain(certificates(overview))
+        .chain(revocations(overview))
+        .chain(of_routes)
+        .chain(unreadable_routes(overview))
+        .collect()
 }
 
-/// One for each service or Ingress, since a thousand routes may lack the same Secret.
+/// One for each service, and for each fault of a namespace's Ingresses: a thousand routes may lack the same Secret.
 fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
     let (mut seen, documents) = (BTreeSet::new(), &overview.ingress_routes);
     // The path of a removed service is closed on purpose.
     overview.routes.iter().filter(|status| status.removed_service.is_empty()).filter_map(move |status| {
-        let why = status.why_closed().filter(|_| seen.insert((&status.service, &status.ingress)))?;
+        let why = status.why_closed()?;
+        let cause = match status.ingress.split_once('/') {
+            Some((namespace, _)) if !status.problem.is_empty() => (namespace, &status.problem),
+            Some(_) | None => (status.service.as_str(), &status.ingress),
+        };
+        if !seen.insert(cause) {
+            return None;
+        }
         let path = format!("{}{}", Kind::Routes.prefix(), status.ingress);
         let since = documents.iter().find(|document| document.path == path).map(|document| document.meta.updated_at);
         // The service of a new workload is created a moment after the routes.
@@ -124,6 +136,17 @@ fn own_certificates(overview: &Overview) -> impl Iterator<Item = Finding> {
     })
 }
 
+fn revocations(overview: &Overview) -> impl Iterator<Item = Finding> {
+    overview.failing_revocations.iter().map(|(host, failure)| Finding {
+        outcome: Outcome::Failed,
+        topic: format!("revocation-{host}"),
+        problem: format!("An earlier certificate of {host} is not revoked yet: {}", failure.reason),
+        advice: vec![Advice::command("Try again now", format!("skep route retry {}", quote(host)))],
+        since: failure.since,
+        ..Finding::new(Code::CertificateNotRevoked, Object::Certificate(host.clone()))
+    })
+}
+
 fn certificates(overview: &Overview) -> Vec<Finding> {
     let (mut failing, mut found) = (overview.failing_certificates.clone(), Vec::new());
     for service in overview.services.iter().take_while(|_| !overview.failing_certificates.is_empty()) {
@@ -196,6 +219,14 @@ mod tests {
         let (route, ingress, problem) = ("a.test/admin".into(), "shop/admin".into(), "there is no Secret users".into());
         let status = RouteStatus { route, ingress, problem, ..RouteStatus::default() };
         let text = "The route a.test/admin answers 503: for the Ingress shop/admin, there is no Secret users";
-        assert_eq!(problems(|_| vec![status.clone(); 2]), [(Outcome::Failed, text.into())]);
+        let other = RouteStatus { ingress: "shop/other".into(), ..status.clone() };
+        assert_eq!(problems(|_| vec![status.clone(), status.clone(), other.clone()]), [(Outcome::Failed, text.into())]);
+    }
+
+    #[test]
+    fn a_failed_revocation_is_a_finding_without_any_route() {
+        let mut overview = World::new(&["m1"]).overview();
+        overview.failing_revocations.entry("a.test".into()).or_default().reason = "no answer".into();
+        assert_eq!(find(&overview)[0].problem, "An earlier certificate of a.test is not revoked yet: no answer");
     }
 }

@@ -16,6 +16,9 @@ pub const SINGLE: usize = 2;
 /// Names in a text.
 const NAMES: usize = 12;
 
+const BRING_BACK: &str =
+    "Start the missing managers again. If they run, check that their round trips take under a second";
+
 /// The managers, when no further one may fail, or too many have.
 pub fn find_managers(overview: &Overview) -> Option<Finding> {
     let managers: Vec<&NodeOverview> = overview.nodes.iter().filter(|node| node.is_manager()).collect();
@@ -35,7 +38,7 @@ pub fn find_managers(overview: &Overview) -> Option<Finding> {
         problem: format!("{of_all}, no further one may fail"),
         cause: "If another one fails, containers continue to run, but nothing can be changed.".into(),
         advice: vec![
-            Advice::text("Start the missing managers again"),
+            Advice::text(BRING_BACK),
             Advice::command("Or make another node a manager", "docker node promote NODE"),
         ],
         ..Finding::new(Code::QuorumAtRisk, Object::Cluster)
@@ -53,7 +56,7 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
         cause: "Containers continue to run, but nothing can be changed until more than half of the managers are back."
             .into(),
         advice: vec![
-            Advice::text("Start the missing managers again"),
+            Advice::text(BRING_BACK),
             Advice::command(
                 "Only if they are lost for good, continue without them",
                 "skep swarm init --force-new-cluster",

@@ -7,8 +7,9 @@ use skep_backend::admission::Review;
 use skep_backend::control::ServiceUpdate;
 use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::feature::CLUSTER_VERSION;
-use skep_proto::model::node::{ManagerMembership, Platform, WireGuard};
+use skep_proto::model::node::{ManagerMembership, WireGuard};
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::task::Platform;
 use skep_proto::model::{ServiceId, ServiceMode, ServiceSpec};
 
 use super::refusal::to_control_error;

@@ -150,6 +150,8 @@ codes! {
         IngressGuardIgnored(Document): "failed",
         /// A certificate could not be ordered or renewed.
         CertificateOrderFailed(Certificate): "warning; failed with less than a week left",
+        /// `skep route renew --revoke` has not succeeded yet.
+        CertificateNotRevoked(Certificate): "failed",
         /// A certificate from a secret, which skep does not renew, ends within two weeks.
         CertificateExpiring(Certificate): "warning; failed with less than three days left",
         /// A certificate from a secret has expired, or clients refuse it.

@@ -34,7 +34,7 @@ use skep_proto::reference::without_digest;
 use super::history::{Subject, failures, load};
 use super::tasks::port_text;
 use super::{TaskFlags, each, filter_pairs, filters, remove_each};
-use crate::client::{Client, parse};
+use crate::client::{Client, is_not_found, parse};
 use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::human::short_id;
