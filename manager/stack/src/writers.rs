@@ -12,7 +12,7 @@ use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
 use skep_proto::model::stack::storage::MountPoint;
-use skep_proto::model::{Service, ServiceMode, TaskState};
+use skep_proto::model::{Service, ServiceMode, Task, TaskState};
 
 use crate::Request;
 use crate::observe::is_of;
@@ -25,15 +25,20 @@ pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) {
         .iter()
         .filter_map(|step| if let Step::RemoveService { name, .. } = step { Some(name) } else { None });
     let (removed, mut first) = (BTreeSet::from_iter(removed), BTreeSet::new());
-    for other in state.services().iter().map(|service| &service.spec) {
-        let name = &other.annotations.name;
+    for service in &state.services() {
+        let (other, name) = (&service.spec, &service.spec.annotations.name);
         if wanted.services.contains_key(name) || other.annotations.labels.contains_key(RUN_OF_LABEL) {
             continue;
         }
-        let shared = other.mounts().filter_map(|mount| Some((mount, mount.written()?))).flat_map(|(mount, its)| {
-            let sharing = new.iter().filter(move |(_, source)| source.overlaps(&its));
-            sharing.map(move |(point, source)| (point.is_like(&MountPoint::of(other, mount)), &point.service, source))
-        });
+        let tasks = if removed.contains(name) { live_tasks(state, service) } else { Vec::new() };
+        let in_use = tasks.iter().flat_map(|task| &task.spec.containers).flat_map(|container| &container.mounts);
+        let shared = other.mounts().chain(in_use).filter_map(|mount| Some((mount, mount.written()?))).flat_map(
+            |(mount, its)| {
+                let sharing = new.iter().filter(move |(_, source)| source.overlaps(&its));
+                sharing
+                    .map(move |(point, source)| (point.is_like(&MountPoint::of(other, mount)), &point.service, source))
+            },
+        );
         let Some((is_alike, successor, source)) = shared.max() else { continue };
         let is_doubted = plan.doubts.contains(name);
         let may_stay = request.how.prune == Prune::Nothing
@@ -84,9 +89,7 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
     let refusal = |old: &Arc<Service>| {
         let name = &old.spec.annotations.name;
         let next = planned.get(name).copied().unwrap_or(Some(&old.spec.task))?;
-        // Its tasks count and not its spec: an earlier apply may have dropped the mount a moment ago.
-        let mut tasks = state.tasks_of(old.id);
-        tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
+        let tasks = live_tasks(state, old);
         let dropped = tasks.iter().flat_map(|task| task.spec.written()).filter(|source| !next.writes_to(source));
         let taken = |its: MountSource| new.iter().find(|(_, source)| source.overlaps(&its));
         let (MountPoint { service: successor, .. }, source) =
@@ -99,6 +102,13 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
     };
     let is_of_compose = |old: &&Arc<Service>| old.spec.storage.is_some() && is_of(&old.spec.annotations, stack);
     state.services().iter().filter(is_of_compose).filter_map(refusal).collect()
+}
+
+/// They may still have a mount that an earlier apply has dropped from the spec.
+fn live_tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
+    let mut tasks = state.tasks_of(service.id);
+    tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
+    tasks
 }
 
 /// The mounts with which the plan lets a service write to storage for the first time.

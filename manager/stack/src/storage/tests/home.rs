@@ -52,3 +52,14 @@ fn the_socket_binds_a_service_to_the_managers_unless_a_worker_has_its_data() {
         assert_eq!((site.nodes("a"), site.nodes("b"), site.changes), (vec![id("m1")], vec![], changes));
     }
 }
+
+#[test]
+fn a_removed_service_stops_first_if_only_its_old_task_has_the_volume() {
+    let mut site = Site::new();
+    site.apply(&["pg: volumes: ['v:/v']"], "v: ").unwrap();
+    site.start("pg", "w1");
+    std::sync::Arc::make_mut(site.fake.services.get_mut("demo_pg").unwrap()).spec.task.containers[0].mounts.clear();
+    site.how.force = true;
+    site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
+    assert!(site.text.contains("demo_pg stops before demo_db starts"), "{}", site.text);
+}
