@@ -15,7 +15,7 @@ use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{Document, NetworkSpec, NodeId, Service, ServiceSpec, Timestamp};
+use skep_proto::model::{Document, NetworkSpec, NodeId, Service, ServiceSpec, Timestamp, release};
 
 use super::StoredRelease;
 use super::judge::{Member, is_stalled};
@@ -131,6 +131,11 @@ pub(super) fn advance(
         let record = Record { stage: Stage::Running, undoes: Some(number), ..Record::default() };
         return Some(Step::Put(Apply::create(one.stack(), record::next_number(state, one.stack()), &record)));
     }
+    if let Some(name) = undo.restored.iter().find(|name| has_relapsed(state, one, name, now)) {
+        let mut undo = Undo { error: Some(format!("service {name} has returned to the new version")), ..undo.clone() };
+        undo.restored.remove(name);
+        return failed(undo);
+    }
     let rolled_back = (failure.cause == Cause::RolledBack).then_some(&failure.service);
     let mut members = undo.restored.iter().chain(rolled_back).filter_map(|name| Member::of(state, name, now));
     let is_back = |member: &Member| member.is_ready() && member.update() != Some(UpdateState::RollbackStarted);
@@ -146,6 +151,15 @@ pub(super) fn advance(
             if is_hopeless { failed(Undo { error: Some(error), ..undo.clone() }) } else { None }
         }
     }
+}
+
+/// Whether the spec that the undo has written was rolled back in turn. The release is last written just before that spec.
+fn has_relapsed(state: &dyn ClusterState, one: &StoredRelease, name: &str, now: Timestamp) -> bool {
+    let Some(Member { service, .. }) = Member::of(state, name, now).filter(Member::is_rolled_back) else {
+        return false;
+    };
+    let is_of_undo = |version| release::without_step(version) > one.document.meta.version.0;
+    !is_of_undo(service.spec_version) && state.tasks_of(service.id).iter().any(|task| is_of_undo(task.spec_version))
 }
 
 /// The next writes of an apply that undoes a release; none when it is done.
