@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use skep_tests::api::Api;
+use skep_tests::registry::LAB_SUBNETS;
 use skep_tests::{Lab, docker_program, images};
 
 use crate::group::Group;
@@ -25,19 +26,20 @@ mount -t overlay overlay -o lowerdir=/etc,upperdir="$PWD/etc",workdir="$PWD/etc-
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /opt
 ip link set lo up
-ip link add eth0 type veth peer name wire
+ip link add eth0 type veth peer name wire netns 1
 ip address add 10.77.0.1/24 dev eth0
-ip link set wire up
+nsenter --target 1 --net sh -c 'ip address add 10.77.0.2/24 dev wire && ip link set wire up'
 ip link set eth0 up
 exec dockerd --data-root "$PWD/root" --exec-root "$PWD/exec" --pidfile "$PWD/pid" --host "unix://$PWD/docker.sock" \
-  --cgroup-parent "$CGROUP" --exec-opt native.cgroupdriver=cgroupfs --storage-driver overlay2
+  --cgroup-parent "$CGROUP" --exec-opt native.cgroupdriver=cgroupfs --storage-driver overlay2 \
+  --insecure-registry 10.77.0.0/24
 "#;
 
 pub struct Engine {
     pub group: Group,
     socket: String,
     names: usize,
-    _lab: Option<Lab>,
+    lab: Option<Lab>,
 }
 
 /// A service that was started.
@@ -48,7 +50,9 @@ pub struct Service {
 impl Engine {
     /// A lab of one manager.
     pub fn skep(dir: &Path) -> Self {
-        let (group, lab) = Group::around(&format!("{}/skep", cgroup(dir)), || Lab::up_below(dir, 1, 0, &[]));
+        let (group, lab) = Group::around(&format!("{}/skep", cgroup(dir)), || {
+            Lab::up_below(dir, 1, 0, &["--insecure-registry", LAB_SUBNETS])
+        });
         let socket = lab.socket("m1").to_owned();
         Self::new(group, socket, Some(lab))
     }
@@ -82,7 +86,30 @@ impl Engine {
     }
 
     fn new(group: Group, socket: String, lab: Option<Lab>) -> Self {
-        Self { group, socket, names: 0, _lab: lab }
+        Self { group, socket, names: 0, lab }
+    }
+
+    pub fn is_skep(&self) -> bool {
+        self.lab.is_some()
+    }
+
+    pub fn host(&self) -> String {
+        format!("unix://{}", self.socket)
+    }
+
+    /// Of its published ports.
+    pub fn address(&self) -> String {
+        self.lab.as_ref().map_or_else(|| "10.77.0.1".into(), |lab| lab.address("m1"))
+    }
+
+    /// Where it reaches this program.
+    pub fn gateway(&self) -> String {
+        self.lab.as_ref().map_or_else(|| "10.77.0.2".into(), Lab::gateway)
+    }
+
+    pub fn new_name(&mut self) -> String {
+        self.names += 1;
+        format!("bench-{}", self.names)
     }
 
     /// A new connection: an engine may close one that was idle.
@@ -107,7 +134,7 @@ impl Engine {
 
     fn docker_cli_reading(&self, input: Stdio, arguments: &[&str]) -> f64 {
         let mut command = Command::new(docker_program());
-        command.args(["--host", &format!("unix://{}", self.socket)]).args(arguments);
+        command.args(["--host", &self.host()]).args(arguments);
         // Builds are BuildKit's with a CLI that asks.
         command.env("DOCKER_BUILDKIT", "1");
         let began = Instant::now();
@@ -135,9 +162,8 @@ impl Engine {
 
     /// A service description under a new name.
     pub fn spec(&mut self, replicas: usize, constraints: &[&str]) -> Value {
-        self.names += 1;
         json!({
-            "Name": format!("bench-{}", self.names),
+            "Name": self.new_name(),
             "TaskTemplate": {
                 // As pid 1 sleep ignores SIGTERM: the grace period would be measured.
                 "ContainerSpec": {"Image": IMAGE, "Command": ["/bin/sleep", "1000000"], "StopSignal": "SIGKILL"},
@@ -228,7 +254,7 @@ fn start_docker(dir: &Path, home: &Path, log: &Path) -> Child {
         .expect("unshare can be started")
 }
 
-fn until(what: &str, pause: Duration, mut look: impl FnMut() -> Result<(), String>) {
+pub fn until(what: &str, pause: Duration, mut look: impl FnMut() -> Result<(), String>) {
     let began = Instant::now();
     while let Err(seen) = look() {
         assert!(began.elapsed() < TIMEOUT, "not in {} s: {what}: {seen}", TIMEOUT.as_secs());

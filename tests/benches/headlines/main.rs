@@ -9,7 +9,9 @@ mod density;
 mod engine;
 mod floor;
 mod group;
+mod pulls;
 mod requests;
+mod stacks;
 mod table;
 
 use std::path::Path;
@@ -42,6 +44,8 @@ struct Plan {
     tasks: usize,
     /// Files of a large build, and a stream.
     mebibytes: u64,
+    /// Megabytes of a pulled image.
+    pulled: usize,
 }
 
 const FULL: Plan = Plan {
@@ -53,6 +57,7 @@ const FULL: Plan = Plan {
     services: 1000,
     tasks: 5000,
     mebibytes: 1024,
+    pulled: 600,
 };
 const QUICK: Plan = Plan {
     large: 20,
@@ -63,6 +68,7 @@ const QUICK: Plan = Plan {
     services: 100,
     tasks: 500,
     mebibytes: 64,
+    pulled: 40,
 };
 
 /// What was measured of skep and of Docker.
@@ -75,7 +81,7 @@ fn main() {
         return density::measure(Path::new(dir));
     }
     let plan = if arguments.iter().any(|a| a == "--quick") { QUICK } else { FULL };
-    let Plan { large, rounds, runs, updates, idle, services, tasks, mebibytes } = plan;
+    let Plan { large, rounds, runs, updates, idle, services, tasks, mebibytes, pulled } = plan;
 
     say("starting skep and Docker");
     let mut engines = [Engine::skep(Path::new(dir)), Engine::docker(Path::new(dir))];
@@ -95,6 +101,8 @@ fn main() {
     let floor_of = |count| Vec::from_iter((0..runs.div_ceil(2)).map(|_| after_pause(|| floor.start(count))));
     let floors = [floor_of(1), floor_of(10), floor_of(large), (0..runs).map(|_| floor.run_once()).collect()];
     let [floor_one, floor_ten, floor_large, floor_run] = floors;
+    say("a Compose project");
+    let [deployed, redeployed] = apart(&in_turn(&mut engines, runs.div_ceil(2), stacks::deploy_and_change));
     say("rolling updates");
     let update = in_turn(&mut engines, updates, |engine| engine.rolling_update(10));
 
@@ -116,9 +124,10 @@ fn main() {
 
     say("streams");
     let streams = in_turn(&mut engines, runs.div_ceil(2), |engine| engine.exec_streams(mebibytes));
-    let [input, output] = [0, 1].map(|way| streams.each_ref().map(|runs| runs.iter().map(|run| run[way]).collect()));
+    let [input, output] = apart(&streams);
 
-    say("builds");
+    say("pulls and builds");
+    let pull = pulls::measure(&mut engines, updates, pulled);
     let mut steps = Project::of_steps();
     let cold = steps.build(&mut engines, updates, Some("0"));
     let cached = steps.build(&mut engines, runs, None);
@@ -131,6 +140,9 @@ fn main() {
     let seconds = idle.as_secs();
     let gone = large * churn.rounds();
     table::print(&[
+        Row::new("five new services, until the site answers", Unit::Seconds, deployed),
+        Row::new("one changed service, until it answers", Unit::Seconds, redeployed),
+        Row::new(format!("pull of {pulled} MB, until it has run"), Unit::Seconds, pull),
         Row::new("1 replica, create to running", Unit::Seconds, one).above(floor_one),
         Row::new("10 replicas, create to running", Unit::Seconds, ten).above(floor_ten),
         Row::new(format!("{large} replicas, create to running"), Unit::Seconds, churn.up).above(floor_large),
@@ -173,6 +185,11 @@ fn in_turn<T>(engines: &mut [Engine; 2], runs: usize, mut measure: impl FnMut(&m
         }
     }
     values
+}
+
+/// Separates the two figures that each run has measured.
+fn apart(both: &Pair<[f64; 2]>) -> [Pair; 2] {
+    [0, 1].map(|figure| both.each_ref().map(|runs| runs.iter().map(|run| run[figure]).collect()))
 }
 
 fn starts(engines: &mut [Engine; 2], replicas: usize, runs: usize) -> Pair {

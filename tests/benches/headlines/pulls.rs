@@ -1,0 +1,54 @@
+//! A large image from a registry on this machine.
+
+use std::fmt::Write as _;
+use std::fs::{self, File};
+use std::io::Read as _;
+
+use skep_tests::registry::{PASSWORD, Registry, USER};
+
+use crate::engine::{Engine, IMAGE};
+use crate::{Pair, in_turn};
+
+const LAYERS: usize = 4;
+const FILE: usize = 50_000;
+
+/// The seconds of `docker run` with an image of so many megabytes that the engine lacks.
+pub fn measure(engines: &mut [Engine; 2], runs: usize, megabytes: usize) -> Pair {
+    let registry = Registry::start();
+    let host = |engine: &Engine| format!("{}:{}", engine.gateway(), registry.port());
+    let image = |engine: &Engine| format!("{}/pulled", host(engine));
+    for engine in &*engines {
+        engine.docker_cli(&["login", "-u", USER, "-p", PASSWORD, &host(engine)]);
+    }
+    let [_, docker] = &*engines;
+    publish(docker, &image(docker), megabytes);
+    in_turn(engines, runs, |engine| {
+        rustix::fs::sync();
+        let before = registry.sent("/blobs/");
+        let took = engine.docker_cli(&["run", "--rm", &image(engine), "/bin/true"]);
+        engine.docker_cli(&["rmi", &image(engine)]);
+        assert!(registry.sent("/blobs/") >= before + LAYERS, "{} had kept layers", engine.host());
+        took
+    })
+}
+
+fn publish(engine: &Engine, image: &str, megabytes: usize) {
+    let (dir, mut random) = (tempfile::tempdir().unwrap(), File::open("/dev/urandom").unwrap());
+    let (mut dockerfile, mut content) = (format!("FROM {IMAGE}\n"), vec![0; FILE]);
+    for layer in 0..LAYERS {
+        let folder = dir.path().join(layer.to_string());
+        fs::create_dir(&folder).unwrap();
+        for file in 0..megabytes * 1_000_000 / FILE / LAYERS {
+            random.read_exact(&mut content).unwrap();
+            // Three bits of each byte compress about as well as programs do.
+            content.iter_mut().for_each(|byte| *byte &= 7);
+            fs::write(folder.join(file.to_string()), &content).unwrap();
+        }
+        writeln!(dockerfile, "COPY {layer} /{layer}").unwrap();
+    }
+    fs::write(dir.path().join("Dockerfile"), dockerfile).unwrap();
+    engine.docker_cli(&["build", "--tag", image, dir.path().to_str().unwrap()]);
+    engine.docker_cli(&["push", image]);
+    engine.docker_cli(&["rmi", image]);
+    engine.docker_cli(&["builder", "prune", "--all", "--force"]);
+}

@@ -1,0 +1,69 @@
+//! A Compose project of five services, deployed by `skep apply` and by `docker compose up`.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use skep_tests::{Programs, http};
+
+use crate::engine::{Engine, IMAGE, until};
+
+const PORT: u16 = 8080;
+
+/// The seconds until the site of a new project answers, and until it answers with a changed service.
+pub fn deploy_and_change(engine: &mut Engine) -> [f64; 2] {
+    let (parent, name) = (tempfile::tempdir().unwrap(), engine.new_name());
+    let dir = parent.path().join(&name);
+    fs::create_dir(&dir).unwrap();
+    let times = ["first", "second"].map(|version| deploy(engine, &dir, version));
+    let removal: &[&str] = if engine.is_skep() { &["stack", "rm", &name] } else { &["down"] };
+    succeed(client(engine, &dir).args(removal));
+    engine.remove_all(&[]);
+    times
+}
+
+fn deploy(engine: &Engine, dir: &Path, version: &str) -> f64 {
+    fs::write(dir.join("compose.yml"), file(version)).unwrap();
+    let arguments: &[&str] = if engine.is_skep() { &["apply"] } else { &["up", "--detach"] };
+    let (mut command, site) = (client(engine, dir), format!("{}:{PORT}", engine.address()));
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        // An apply goes on to watch its release.
+        scope.spawn(|| succeed(command.args(arguments)));
+        until("the site answers", Duration::from_millis(2), || match http(&site, "/") {
+            Ok(body) if body.contains(version) => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+        began.elapsed().as_secs_f64()
+    })
+}
+
+fn file(version: &str) -> String {
+    // As pid 1 these programs ignore SIGTERM: the grace period would be measured.
+    let common = format!("image: '{IMAGE}', restart: unless-stopped, stop_signal: SIGKILL");
+    let idle = format!("{common}, command: [/bin/sleep, '1000000']");
+    let serve = format!("[/bin/sh, -c, 'echo {version} >/index.html; exec /bin/busybox httpd -f']");
+    format!(
+        "services:
+  db: {{{idle}, volumes: ['data:/data']}}
+  cache: {{{idle}}}
+  worker: {{{idle}, depends_on: [db, cache]}}
+  api: {{{idle}, depends_on: [db, cache]}}
+  web: {{{common}, command: {serve}, ports: ['{PORT}:80'], depends_on: [api]}}
+volumes: {{data: }}
+"
+    )
+}
+
+fn client(engine: &Engine, dir: &Path) -> Command {
+    let compose = || std::env::var_os("COMPOSE").expect("tests/scripts/bench finds Compose").into();
+    let mut command = Command::new(if engine.is_skep() { Programs::current().skep } else { compose() });
+    command.current_dir(dir).env("DOCKER_HOST", engine.host()).stdin(Stdio::null());
+    command
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
