@@ -43,6 +43,12 @@ pub fn is_forgotten(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
     Ok(!State::read(&Disk::open(volume)?)?.at(&delivery.scope.location).services.contains_key(&delivery.service))
 }
 
+/// Whether the location still has the files of another delivery, although nobody has decided that it is data.
+pub fn is_outdated(volume: &Path, delivery: &Delivery) -> io::Result<bool> {
+    let known = State::read(&Disk::open(volume)?)?.at(&delivery.scope.location);
+    Ok(!known.is_data && known.listings.last().is_some_and(|last| *last != delivery.part.listing))
+}
+
 /// Returns false if the location is data, and has got nothing. Files that it has had before are a rollback: they
 /// replace those that containers have not changed. Files that git did not track are removed only with consent.
 pub fn deliver(volume: &Path, delivery: &Delivery, layer: &SentLayers) -> io::Result<bool> {

@@ -23,7 +23,7 @@ use skep_proto::model::sent_files::{Ask, CONTENT, Changes, Listing, VolumeAnswer
 use skep_proto::path::clean_relative;
 
 pub use self::copy::copy;
-pub use self::deliver::{Delivery, deliver, is_delivered, is_forgotten};
+pub use self::deliver::{Delivery, deliver, is_delivered, is_forgotten, is_outdated};
 use self::disk::Disk;
 pub(crate) use self::import::copy_tree;
 pub use self::import::{import, is_imported};

@@ -248,3 +248,18 @@ fn kept_files_become_the_containers_and_hold_back_no_code() {
     assert!(volume.send_as(&[("a", "2")], |delivery| delivery.part.discard = Some(1)));
     volume.has(&[("a", "2"), ("photo1", "p"), ("photo2", "cropped")]);
 }
+
+#[test]
+fn withheld_files_leave_a_folder_outdated_unless_it_is_data_or_has_had_none() {
+    let files = [("a", "2")];
+    let part = SentPart { listing: listing(&files).id().to_string(), ..SentPart::default() };
+    let delivery = Delivery { service: "web".into(), part, scope: Scope::new(CONTENT, []).unwrap() };
+    let (changed, data, imported) = (Volume::with(&[("a", "1")]), Volume::with(&[("a", "1")]), Volume::new());
+    data.ask(Ask::SetData(true));
+    fs::create_dir(imported.path("")).unwrap();
+    for (volume, expected) in [(changed, true), (data, false), (imported, false)] {
+        volume.write("a", "theirs");
+        assert!(!volume.send(&files));
+        assert_eq!(is_outdated(volume.0.path(), &delivery).unwrap(), expected);
+    }
+}

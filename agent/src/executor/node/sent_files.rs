@@ -279,6 +279,13 @@ fn deliver(work: &Work, trees: &Trees) -> io::Result<()> {
     for (delivery, layers) in parts {
         if !sent_files::deliver(&work.volume, delivery, &layers)? {
             let (service, path) = (&delivery.service, &delivery.part.path);
+            // The delivery is recorded, so only this start fails: the release reports it, and the service can return.
+            if sent_files::is_outdated(&work.volume, delivery)? {
+                return Err(io::Error::other(format!(
+                    "containers have changed sent files in {path}: apply again with `--send-files {path}` or \
+                     `--keep-data {path}`"
+                )));
+            }
             warn!(service, path, "sent files are not written: containers have changed the folder");
         }
     }

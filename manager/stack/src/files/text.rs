@@ -86,7 +86,7 @@ pub fn overwritten(path: &str, conflicts: &Sample) -> String {
 pub fn not_compared(path: &str, why: &str) -> String {
     format!(
         "{path} cannot be compared with the cluster's ({why}); if containers have changed sent files there, it gets none, \
-         and the next apply says so"
+         and the first start fails"
     )
 }
 
