@@ -1,5 +1,6 @@
 //! The files of a volume. Each call resolves its path from the root, and follows no link.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Permissions};
 use std::io::{self, Read};
 use std::os::fd::AsFd;
@@ -11,7 +12,7 @@ use rustix::io::Errno;
 use skep_archive::{Node, open_folder};
 use skep_proto::digest::DigestReader;
 use skep_proto::model::sent_files::compare::{Difference, Found, compare};
-use skep_proto::model::sent_files::{Content, Entry, Listing};
+use skep_proto::model::sent_files::{Content, Entry, Listing, join};
 
 /// Of the folders that Docker creates for a missing path.
 pub const FOLDER_MODE: u32 = 0o755;
@@ -75,6 +76,22 @@ impl Disk {
             }
             self.look(path, sent, new)
         })
+    }
+
+    /// Whether a folder is at the path, with anything in it apart from `known`.
+    pub fn has_more_than(&self, path: &[u8], known: &BTreeSet<&[u8]>) -> io::Result<bool> {
+        let mut open = vec![path.to_vec()];
+        while let Some(path) = open.pop() {
+            let Some(folder) = self.node(&path)?.filter(Node::is_dir) else { continue };
+            for entry in std::fs::read_dir(folder.path())? {
+                let inner = join(&path, entry?.file_name().as_encoded_bytes());
+                if !known.contains(inner.as_slice()) {
+                    return Ok(true);
+                }
+                open.push(inner);
+            }
+        }
+        Ok(false)
     }
 
     /// The folder of a path, which is created if it is missing, and the last name. `None` if a file or link is in the way.

@@ -15,11 +15,14 @@ mod record;
 mod tests;
 mod trees;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
 use skep_proto::model::sent_files::compare::{Verdict, forget_untracked, is_loss};
-use skep_proto::model::sent_files::{Ask, CONTENT, Changes, Listing, VolumeAnswer, VolumeQuestion, is_within, join};
+use skep_proto::model::sent_files::{
+    Ask, CONTENT, Changes, Content, Entry, Listing, VolumeAnswer, VolumeQuestion, is_within, join,
+};
 use skep_proto::path::clean_relative;
 
 pub use self::copy::copy;
@@ -107,7 +110,11 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
     if keeps_untracked {
         forget_untracked(&mut sent, &new);
     }
-    for difference in disk.compare(&sent, &new)? {
+    let differences = disk.compare(&sent, &new)?;
+    let removed = differences.iter().filter(|one| one.verdict == Verdict::Send && one.new.is_none());
+    let removed = BTreeSet::from_iter(removed.map(|one| one.path));
+    let is_folder = |entry: &Entry| entry.content == Content::Directory;
+    for difference in &differences {
         let path = difference.path.get(scope.location.len() + 1..).unwrap_or_default();
         match difference.verdict {
             Verdict::Agreed => {}
@@ -117,6 +124,12 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
         }
         if difference.verdict == Verdict::Send && is_loss(difference.sent, difference.new) {
             answer.lost.add(path);
+        }
+        if (difference.verdict == Verdict::Conflict || difference.sent.is_some_and(is_folder))
+            && difference.new.is_some_and(|new| !is_folder(new))
+            && disk.has_more_than(difference.path, &removed)?
+        {
+            answer.blocked.add(path);
         }
     }
     Ok(answer)

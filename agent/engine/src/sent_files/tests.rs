@@ -263,3 +263,12 @@ fn withheld_files_leave_a_folder_outdated_unless_it_is_data_or_has_had_none() {
         assert_eq!(is_outdated(volume.0.path(), &delivery).unwrap(), expected);
     }
 }
+
+#[test]
+fn a_folder_with_files_of_containers_blocks_a_file_of_its_name() {
+    let volume = Volume::with(&[("a/b/c", "1")]);
+    let blocked = || volume.ask(Ask::Compare(listing(&[("a", "2")]))).blocked.paths;
+    assert_eq!(blocked(), [""; 0]);
+    volume.write("a/b/d", "theirs");
+    assert_eq!(blocked(), ["a"]);
+}

@@ -167,6 +167,7 @@ impl Chooser<'_> {
         let to_send = if same.is_some() { 0 } else { bytes };
         outcome.notes.push(text::changes(path, (&proposal.old, &proposal.new), keeps_untracked, to_send));
         outcome.notes.extend((found.conflicts.count > 0).then(|| text::overwritten(path, &found.conflicts)));
+        outcome.warnings.extend((found.blocked.count > 0).then(|| text::blocked(path, &found.blocked)));
         if !is_forced {
             outcome.warnings.extend(unknown.iter().map(|why| text::not_compared(path, why)));
         }
@@ -223,9 +224,12 @@ pub fn merge(answers: Vec<Result<VolumeAnswer, String>>) -> (VolumeAnswer, Optio
                 all.is_withheld |= one.is_withheld;
                 all.replaced.extend(one.replaced);
                 all.changes = all.changes.max(one.changes);
-                for (kept, other) in
-                    [(&mut all.conflicts, one.conflicts), (&mut all.modified, one.modified), (&mut all.lost, one.lost)]
-                {
+                for (kept, other) in [
+                    (&mut all.conflicts, one.conflicts),
+                    (&mut all.modified, one.modified),
+                    (&mut all.lost, one.lost),
+                    (&mut all.blocked, one.blocked),
+                ] {
                     if other.count > kept.count {
                         *kept = other;
                     }

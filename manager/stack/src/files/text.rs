@@ -83,6 +83,14 @@ pub fn overwritten(path: &str, conflicts: &Sample) -> String {
     format!("what containers wrote to {} is replaced", within(path, conflicts))
 }
 
+pub fn blocked(path: &str, blocked: &Sample) -> String {
+    format!(
+        "{} cannot be written: the cluster has a folder of that name, with files of containers; `skep stack files \
+         reset` of that folder deletes them",
+        within(path, blocked)
+    )
+}
+
 pub fn not_compared(path: &str, why: &str) -> String {
     format!(
         "{path} cannot be compared with the cluster's ({why}); if containers have changed sent files there, it gets none, \

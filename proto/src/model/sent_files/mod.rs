@@ -135,6 +135,8 @@ pub struct VolumeAnswer {
     pub modified: Sample,
     /// The changes that [lose](compare::is_loss) a file.
     pub lost: Sample,
+    /// New files and links that cannot be written: a folder with files of containers is in their place.
+    pub blocked: Sample,
     /// Nothing was compared: the volume has other files than the base of the changes.
     pub lacks_base: bool,
 }
