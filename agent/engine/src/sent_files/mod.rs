@@ -98,7 +98,9 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
         }
     };
     let (mut record, scope) = (Record::lock(&disk)?, scope.without_data(&state));
-    let (mut sent, mut new) = (scope.split(record.sent(&disk)?).0, scope.place(entries));
+    let recorded = record.sent(&disk)?;
+    answer.damaged = record::damaged(&disk, &recorded)?;
+    let (mut sent, mut new) = (scope.split(recorded).0, scope.place(entries));
     if let Some((id, removed)) = base {
         let location = scope.location.as_bytes();
         if sent.id_below(location).to_string() != *id {

@@ -18,7 +18,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use skep_archive::Node;
 use skep_archive::remove::remove_tree_at;
-use skep_proto::model::sent_files::{Listing, MAX_LISTING_BYTES};
+use skep_proto::model::sent_files::{Listing, MAX_LISTING_BYTES, Sample};
 
 use super::disk::{Disk, content_of, create, find, make_folder};
 
@@ -182,6 +182,18 @@ impl Record {
         fs::renameat(&self.folder, &temporary, &self.folder, name)?;
         flush(&self.folder)
     }
+}
+
+/// The files of the record that cannot be decoded. `sent` is what [`Record::sent`] has returned.
+pub fn damaged(disk: &Disk, sent: &Listing) -> io::Result<Sample> {
+    let mut damaged = Sample::default();
+    if read(disk, STATE)?.is_some_and(|bytes| serde_json::from_slice::<State>(&bytes).is_err()) {
+        damaged.add(STATE.as_bytes());
+    }
+    if sent.0.is_empty() && read(disk, FILES)?.is_some_and(|bytes| Listing::decode(&bytes).is_err()) {
+        damaged.add(FILES.as_bytes());
+    }
+    Ok(damaged)
 }
 
 fn read(disk: &Disk, name: &str) -> io::Result<Option<Vec<u8>>> {

@@ -272,3 +272,12 @@ fn a_folder_with_files_of_containers_blocks_a_file_of_its_name() {
     volume.write("a/b/d", "theirs");
     assert_eq!(blocked(), ["a"]);
 }
+
+#[test]
+fn a_damaged_record_is_reported() {
+    for name in ["state", "files"] {
+        let volume = Volume::with(&[("a", "1")]);
+        fs::write(volume.0.path().join("sent").join(name), "?").unwrap();
+        assert_eq!(volume.ask(Ask::Compare(listing(&[("a", "2")]))).damaged.paths, [name]);
+    }
+}

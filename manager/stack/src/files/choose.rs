@@ -146,13 +146,20 @@ impl Chooser<'_> {
         let (found, unknown) = merge(answers);
         let is_forced = self.offers.send.contains(path);
         let would_mix = found.conflicts.count > 0 || (found.modified.count > 0 && found.changes > 0);
+        let mut outcome = Outcome::unchanged();
+        outcome.warnings.extend((found.damaged.count > 0).then(|| text::damaged(path)));
         if would_mix && !is_forced {
             return Ok(match found.conflicts.count {
-                0 => Outcome { omission: Some(text::modified(path, &found.modified)), ..Outcome::unchanged() },
-                _ => Outcome { refusal: Some(text::conflict(path, &found.conflicts)), ..Outcome::unchanged() },
+                0 => Outcome { omission: Some(text::modified(path, &found.modified)), ..outcome },
+                _ => {
+                    // Clients print no warnings with a refusal.
+                    let mut reasons = outcome.warnings;
+                    reasons.push(text::conflict(path, &found.conflicts));
+                    Outcome { refusal: Some(reasons.join("; ")), ..Outcome::unchanged() }
+                }
             });
         }
-        let (is_copy, mut outcome) = (tree.places.is_empty(), Outcome::unchanged());
+        let is_copy = tree.places.is_empty();
         let lost = match is_copy {
             true if self.is_commit => proposal.ignored_and_gone(),
             true => Sample::default(),
@@ -229,6 +236,7 @@ pub fn merge(answers: Vec<Result<VolumeAnswer, String>>) -> (VolumeAnswer, Optio
                     (&mut all.modified, one.modified),
                     (&mut all.lost, one.lost),
                     (&mut all.blocked, one.blocked),
+                    (&mut all.damaged, one.damaged),
                 ] {
                     if other.count > kept.count {
                         *kept = other;

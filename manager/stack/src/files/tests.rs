@@ -327,3 +327,12 @@ async fn a_commit_keeps_ignored_files_or_asks_where_it_cannot() {
     let loss = Loss { name: "./conf".into(), text: text::not_in_commit("./conf", &one("1")), about: "web".into() };
     assert_eq!((asked.losses, &*asked.notes[0]), (vec![loss], "./app: 1 file kept in the cluster (1); 0 B to send"));
 }
+
+#[tokio::test]
+async fn a_damaged_record_and_a_blocked_file_are_warnings() {
+    let mut world = World::applied().await;
+    world.client.insert("./app/data", vec!["a", "new"]);
+    world.volume = Ok(VolumeAnswer { damaged: one("state"), blocked: one("1"), ..VolumeAnswer::default() });
+    let expected = [text::damaged("./app/data"), text::blocked("./app/data", &one("1"))];
+    assert_eq!(world.apply(|_| {}).await.0.warnings, expected);
+}

@@ -91,6 +91,13 @@ pub fn blocked(path: &str, blocked: &Sample) -> String {
     )
 }
 
+pub fn damaged(path: &str) -> String {
+    format!(
+        "the record of what was sent to {path} is damaged: sent files may count as the containers', and an earlier \
+         `--keep-data {path}` may be forgotten; check the disk of its node"
+    )
+}
+
 pub fn not_compared(path: &str, why: &str) -> String {
     format!(
         "{path} cannot be compared with the cluster's ({why}); if containers have changed sent files there, it gets none, \

@@ -137,6 +137,8 @@ pub struct VolumeAnswer {
     pub lost: Sample,
     /// New files and links that cannot be written: a folder with files of containers is in their place.
     pub blocked: Sample,
+    /// The files of the volume's record that cannot be decoded.
+    pub damaged: Sample,
     /// Nothing was compared: the volume has other files than the base of the changes.
     pub lacks_base: bool,
 }
