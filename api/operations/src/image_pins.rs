@@ -17,7 +17,7 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
 use skep_proto::model::view::FULL_MESH;
-use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec};
+use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec, Timestamp};
 use skep_proto::reference::{self, is_builtin};
 
 use crate::Backend;
@@ -37,6 +37,14 @@ pub(crate) struct Copy {
     pub shared: SharedManifest,
     /// `None` for the node that received the request.
     pub node: Option<NodeId>,
+}
+
+/// An image that no registry has.
+pub struct LocalImage {
+    pub digest: String,
+    pub tagged_at: Timestamp,
+    /// False if a node that may have a newer one is down, or has not answered.
+    pub is_certain: bool,
 }
 
 impl Backend {
@@ -62,9 +70,15 @@ impl Backend {
 
     /// The digests of those `references` that stand for images which no registry has.
     pub async fn local_digests(&self, references: &[String]) -> BTreeMap<String, String> {
+        self.local_images(references).await.into_iter().map(|(reference, image)| (reference, image.digest)).collect()
+    }
+
+    pub async fn local_images(&self, references: &[String]) -> BTreeMap<String, LocalImage> {
         let searches = references.iter().map(|reference| async move {
-            let copies = self.copies(reference).await;
-            newest_local(&copies).map(|local| (reference.clone(), describe(reference, local).digest))
+            let (copies, is_certain) = self.ask_for_copies(reference).await;
+            let local = newest_local(&copies)?;
+            let (digest, tagged_at) = (describe(reference, local).digest, Timestamp(local.tagged_at));
+            Some((reference.clone(), LocalImage { digest, tagged_at, is_certain }))
         });
         join_all(searches).await.into_iter().flatten().collect()
     }
@@ -167,25 +181,34 @@ impl Backend {
 
     /// The images that nodes have under this name. A manager asks all nodes, or in a large cluster all managers.
     pub(crate) async fn copies(&self, reference: &str) -> Vec<Copy> {
+        self.ask_for_copies(reference).await.0
+    }
+
+    /// Also returns whether all those nodes have answered.
+    async fn ask_for_copies(&self, reference: &str) -> (Vec<Copy>, bool) {
         let own = self.engine.image_manifest(reference, None).await;
         let mut copies: Vec<Copy> = own.into_iter().map(|shared| Copy { shared, node: None }).collect();
-        let others = self.other_nodes().await.unwrap_or_default();
+        let Ok((others, down)) = self.other_nodes().await else { return (copies, false) };
+        let mut silent = others.len() + down;
         let asking =
             others.into_iter().map(|node| async move { (node, self.remote.image(node, reference, None).await) });
         let answers = futures_util::stream::iter(asking).buffer_unordered(PARALLEL);
         let mut answers = std::pin::pin!(answers.take_until(tokio::time::sleep(NODES)));
         while let Some((node, answer)) = answers.next().await {
+            silent -= usize::from(answer.is_ok());
             copies.extend(answer.ok().and_then(|image| image.manifest).map(|shared| Copy { shared, node: Some(node) }));
         }
-        copies
+        (copies, silent == 0)
     }
 
-    async fn other_nodes(&self) -> Result<Vec<NodeId>, ControlError> {
+    /// Those that are ready, and the number of the rest.
+    async fn other_nodes(&self) -> Result<(Vec<NodeId>, usize), ControlError> {
         let nodes = self.control()?.nodes().await?;
         let is_small = nodes.len() <= FULL_MESH;
         let nodes = nodes.into_iter().filter(|status| is_small || status.manager.is_some()).map(|status| status.node);
-        let others = nodes.filter(|node| node.state == NodeState::Ready && self.node() != Some(node.id));
-        Ok(others.map(|node| node.id).collect())
+        let others = nodes.filter(|node| self.node() != Some(node.id));
+        let (ready, down): (Vec<_>, Vec<_>) = others.partition(|node| node.state == NodeState::Ready);
+        Ok((ready.iter().map(|node| node.id).collect(), down.len()))
     }
 }
 

@@ -9,7 +9,7 @@ use skep_operations::image_pins::can_be_pinned;
 use skep_plan::directives::Pull;
 use skep_plan::{Refusal, Wanted};
 use skep_proto::model::container::RegistryAuth;
-use skep_proto::model::{ContainerSpec, Service};
+use skep_proto::model::{ContainerSpec, Service, Timestamp};
 use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
@@ -44,7 +44,8 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
                 (Pull::After(_), None) => false,
                 // Pinning an image that has no digest would replace tasks that may run the same one.
                 (Pull::After(seconds), Some((service, old))) => {
-                    old.image.contains('@') && age(state, service, &old.image).as_secs() >= *seconds
+                    old.image.contains('@')
+                        && state.now().since(first_use(state, service, &old.image)).as_secs() >= *seconds
                 }
             };
             if is_due {
@@ -56,11 +57,11 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
     all
 }
 
-/// For how long the service has had the image, as far as its tasks show.
-fn age(state: &dyn ClusterState, service: &Service, image: &str) -> Duration {
+/// Since when the service has had the image, as far as its tasks show.
+pub fn first_use(state: &dyn ClusterState, service: &Service, image: &str) -> Timestamp {
     let tasks = state.tasks_of(service.id);
     let with_image = tasks.iter().filter(|task| task.spec.containers.iter().any(|container| container.image == image));
-    state.now().since(with_image.map(|task| task.meta.created_at).min().unwrap_or(service.meta.updated_at))
+    with_image.map(|task| task.meta.created_at).min().unwrap_or(service.meta.updated_at)
 }
 
 /// Pins the services to what their tags stand for now. Returns those that keep their images instead.

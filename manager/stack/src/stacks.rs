@@ -109,10 +109,11 @@ impl Stacks {
             return Ok(Answer { refusals: sealed.refusals, ..Answer::default() });
         }
         let (resolve, mut shortfall) = (request.resolve, Shortfall::new(&request, sealed.omissions));
+        let mut warnings = Vec::new();
         // A revision has the digests that it had.
         if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
             shortfall.images = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
-            open.0.pin(backend, &mut request.wanted, resolve).await;
+            warnings = open.0.pin(backend, &*self.control.state(), &mut request.wanted, resolve).await;
         }
         let state = self.control.current_state().await?;
         let resolver =
@@ -131,7 +132,7 @@ impl Stacks {
         }
         remarks.losses.append(&mut attached.losses);
         resolver.find_backups(&request, &mut remarks, &*self.control).await;
-        let warnings = std::mem::take(&mut remarks.warnings);
+        warnings.append(&mut remarks.warnings);
         let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
         let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
