@@ -11,7 +11,8 @@ use skep_engine::sent_files;
 use skep_engine::storage_files::{Target, Upload};
 use skep_engine::volumes::VolumeError;
 use skep_io::thread::blocking;
-use skep_proto::model::engine::ResolvedMount;
+use skep_proto::model::engine::{Container, ResolvedMount};
+use skep_proto::model::files::PathStat;
 use skep_proto::model::mount_source::is_system_path;
 use skep_proto::model::sent_files::CONTENT;
 use skep_proto::model::stack::files::{FileCall, FileOperation, FileRoot};
@@ -25,8 +26,14 @@ impl NodeEngine {
         match call.operation {
             FileOperation::List => self.at_target(&call, |target| target.list()).await.map(FileAnswer::Entries),
             FileOperation::Read => {
-                let (stat, archive) = self.at_target(&call, |target| Ok(target.read()?)).await?;
-                Ok(FileAnswer::Archive(stat, archive))
+                let containers = self.runner.containers.clone();
+                self.at_target(&call, move |target| {
+                    let (stat, archive) = target.read()?;
+                    let is_in_use =
+                        can_be_torn(&stat) && containers.list(true).iter().any(|one| writes_to(one, &target));
+                    Ok(FileAnswer::Archive(stat, archive, is_in_use))
+                })
+                .await
             }
             FileOperation::Write { keeps_owners } => {
                 // Without the lock, so that a slow client delays no start.
@@ -46,14 +53,8 @@ impl NodeEngine {
         let has_sent_files = matches!(call.root, FileRoot::Folder(_));
         let keeps_file = stays_empty || (!has_sent_files && path.is_empty());
         self.change_files(call, move |target| {
-            // A monitor that has `/` mounted does not count.
-            let writes = |mount: &ResolvedMount| {
-                mount.writable
-                    && !is_system_path(&mount.source.to_string_lossy(), true)
-                    && target.overlaps(&mount.source)
-            };
             let all = containers.list(true);
-            if let Some(user) = all.iter().find(|one| is_live(one.state.status) && one.mounts.iter().any(writes)) {
+            if let Some(user) = all.iter().find(|one| writes_to(one, &target)) {
                 let text =
                     format!("the container {} writes to it: stop that first (`docker compose stop`)", user.config.name);
                 return Err(io::Error::other(text).into());
@@ -109,7 +110,33 @@ impl NodeEngine {
     }
 }
 
+fn writes_to(container: &Container, target: &Target) -> bool {
+    // A monitor that has `/` mounted does not count.
+    let writes = |mount: &ResolvedMount| {
+        mount.writable && !is_system_path(&mount.source.to_string_lossy(), true) && target.overlaps(&mount.source)
+    };
+    is_live(container.state.status) && container.mounts.iter().any(writes)
+}
+
+/// Whether a copy can have parts from different moments: of a folder, or of a file that takes several reads.
+fn can_be_torn(stat: &PathStat) -> bool {
+    const PAGE: u64 = 4096;
+    stat.name == "." || stat.size > PAGE
+}
+
 /// Never "not found", by which a manager knows a node of an earlier release.
 fn refused(error: &(dyn std::error::Error + 'static)) -> EngineError {
     EngineError::Conflict(skep_proto::chain(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_small_file_is_copied_at_one_moment() {
+        let is_torn =
+            |(name, size): (&str, u64)| can_be_torn(&PathStat { name: name.into(), size, ..PathStat::default() });
+        assert_eq!([(".", 0), ("app.db", 8192), ("app.ini", 300)].map(is_torn), [true, true, false]);
+    }
 }

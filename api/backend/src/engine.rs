@@ -377,8 +377,8 @@ pub struct Created {
 
 pub enum FileAnswer {
     Entries(Vec<FileEntry>),
-    /// As of [`Engine::read_files`]. A folder has the name `.`.
-    Archive(PathStat, Archive),
+    /// As of [`Engine::read_files`]. A folder has the name `.`. True if a container may change it meanwhile.
+    Archive(PathStat, Archive, bool),
     Done,
 }
 

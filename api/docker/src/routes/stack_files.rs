@@ -6,11 +6,11 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures_util::{StreamExt, TryStreamExt};
-use http::StatusCode;
 use http::request::Parts;
+use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
 use skep_backend::engine::FileAnswer;
-use skep_proto::model::stack::files::FileOperation;
+use skep_proto::model::stack::files::{FileOperation, IN_USE_HEADER};
 use skep_proto::percent;
 use skep_stack::StackLimit;
 use skep_stack::inventory::{self, FileName};
@@ -98,7 +98,13 @@ async fn on_node(State(local): State<Local>, Query(query): Query<NodeQuery>, bod
     let call = serde_json::from_str(&query.call).map_err(|error| ApiError::bad_request(error.to_string()))?;
     Ok(match local.engine.storage_files(call, body.into_data_stream().map_err(std::io::Error::other).boxed()).await? {
         FileAnswer::Entries(entries) => Json(entries).into_response(),
-        FileAnswer::Archive(stat, archive) => super::container_files::tar(&stat, Body::from_stream(archive)),
+        FileAnswer::Archive(stat, archive, is_in_use) => {
+            let mut response = super::container_files::tar(&stat, Body::from_stream(archive));
+            if is_in_use {
+                response.headers_mut().insert(IN_USE_HEADER, HeaderValue::from_static("true"));
+            }
+            response
+        }
         FileAnswer::Done => StatusCode::NO_CONTENT.into_response(),
     })
 }

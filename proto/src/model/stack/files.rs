@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// A header of an archive whose files a running container may change while they are read.
+pub const IN_USE_HEADER: &str = "x-skep-in-use";
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileCall {
     pub root: FileRoot,

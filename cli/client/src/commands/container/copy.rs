@@ -15,6 +15,7 @@ use skep_archive::unpack::extract_own as extract;
 use skep_archive::{self as archive, Extract, Node, Upload, UploadReader};
 use skep_docker_json::spec::files::{DIRECTORY, SYMLINK, TYPE, read_stat};
 use skep_docker_json::types::files::PathStat;
+use skep_proto::model::stack::files::IN_USE_HEADER;
 use tokio::fs::File;
 use tokio_util::io::ReaderStream;
 
@@ -108,6 +109,11 @@ pub async fn download(
     // Before the daemon reads anything.
     let destination = to.map(local_destination).transpose()?;
     let response = client.open(Method::GET, route, &[], whole("")).await?;
+    if response.headers().contains_key(IN_USE_HEADER) {
+        eprintln!(
+            "warning: a running container can write there, so a copy of a database may be inconsistent: stop it first"
+        );
+    }
     let Some((to, is_dir)) = destination else {
         output::own()?.copy_body(response).await?;
         return Ok(None);
