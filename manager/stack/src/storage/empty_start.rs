@@ -148,7 +148,7 @@ impl Project<'_> {
                     || last.is_none_or(|last| !last.services.contains_key(service))
                     || ownership("service", service, wanted, last) != Ownership::Foreign)
         };
-        let (mut found, mut paths) = (Vec::new(), BTreeSet::new());
+        let (mut found, mut paths, mut notes) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         for member in self.members.iter().filter(|member| !member.may_start_empty()) {
             let mounted = Vec::from_iter(Storage::of_service(&member.spec));
             for mount in member.spec.mounts() {
@@ -186,11 +186,39 @@ impl Project<'_> {
                 } else {
                     None
                 };
+                if beside.is_none() && self.existing.is_empty() && self.is_new(member, mount, &new) {
+                    notes.extend(self.moving_in_note(&new));
+                }
                 found.extend(beside.map(|beside| EmptyStart { service: own.service, name: new.name, beside }));
             }
         }
         self.result.empty_starts.extend(found);
         self.result.query.paths.extend(paths);
+        self.result.notes.extend(notes);
+    }
+
+    /// Without the project's containers, nothing proves that data of Compose is this stack's. No volume is named, since
+    /// the plan may be that of a limited token.
+    fn moving_in_note(&self, new: &Storage) -> Option<String> {
+        let name = &new.name;
+        match &new.kind {
+            StorageKind::Folder(_) if self.checkout.paths.get(name)?.kind == PathKind::Missing => Some(format!(
+                "{name} starts empty; if Compose has left its data on a node, add --import {name}=NODE:/FOLDER"
+            )),
+            StorageKind::Volume(_) => {
+                let (own, end) = (format!("{}_", self.stack), format!("_{name}"));
+                let mut unused = self.copies.keys().filter(|other| !self.recorded_volumes.contains(*other));
+                unused.any(|other| other.ends_with(&end) && !other.starts_with(&own)).then(|| {
+                    format!(
+                        "{name} starts empty, and a node has a volume {name} of another project; if that is this \
+                         project, give its name with --stack"
+                    )
+                })
+            }
+            StorageKind::Folder(_) | StorageKind::Anonymous(_) | StorageKind::NodePath { .. } | StorageKind::Copy => {
+                None
+            }
+        }
     }
 
     /// Whether this apply is the first to mount it, and nothing fills it.

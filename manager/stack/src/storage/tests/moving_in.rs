@@ -95,3 +95,13 @@ fn an_anonymous_volume_is_copied_on_its_node_unless_an_older_copy_exists() {
     second.facts.surveys.get_mut(&id("w1")).unwrap().containers[0].is_running = true;
     assert!(second.apply(&["db: volumes: [/db]"], "").unwrap_err().contains("storage rm demo db:/db"));
 }
+
+#[test]
+fn a_first_plan_points_to_the_same_volume_under_another_project_name() {
+    for (volume, is_noted) in [("old_v", true), ("old_w", false), ("demo_v", false)] {
+        let mut site = Site::new();
+        site.put_volume("w1", volume);
+        site.apply(&["db: volumes: ['v:/db']"], "v: ").unwrap();
+        assert_eq!(site.notes.iter().any(|note| note.starts_with("v starts empty")), is_noted, "{volume}");
+    }
+}
