@@ -249,3 +249,12 @@ fn an_undo_that_is_rolled_back_in_turn_has_failed() {
     pass(&mut fake, 1);
     assert_eq!(failure(&fake).undo.error.unwrap(), "service demo_api has returned to the new version");
 }
+
+#[test]
+fn an_undo_names_the_guarded_path_that_it_leaves_closed() {
+    let mut fake = cluster("web=x:1");
+    let routes = "[{host: a.test, path: /admin, allow: 10.0.0.0/8}, {host: b.test}]";
+    fake.apply(&format!("services: {{web: {{image: 'x:1'}}, admin: {{image: crashes, x-route: {routes}}}}}"));
+    pass(&mut fake, 10);
+    assert_eq!(Vec::from_iter(failure(&fake).undo.closed), ["a.test/admin"]);
+}

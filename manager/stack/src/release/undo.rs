@@ -92,6 +92,7 @@ pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure:
     };
     if one.release.can_undo && is_own && culprit.as_ref().is_some_and(wants_undo) {
         failure.undo = super::undo_choice::choose(state, one, &failure.service, now);
+        failure.undo.closed = super::undo_choice::closed_routes(state, one, &failure.undo);
     }
     if failure.undo.restarted.is_empty() {
         failure.undo.stopped =

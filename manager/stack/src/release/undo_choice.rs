@@ -70,6 +70,19 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
     undo
 }
 
+/// See [`Undo::closed`].
+pub(super) fn closed_routes(state: &dyn ClusterState, one: &StoredRelease, undo: &Undo) -> BTreeSet<String> {
+    let removed = undo.removed.iter().filter_map(|name| state.service_named(name));
+    let routes = removed.flat_map(|service| route::of(&service.spec.annotations.labels));
+    let mut closed = BTreeSet::from_iter(routes.filter(route::Route::has_guard).map(|route| route.address()));
+    let replaced = Replaced::all(state, one);
+    let restored = replaced.iter().filter(|(_, old)| undo.restored.contains(&old.name));
+    for served in restored.filter_map(|(_, old)| old.service()).flat_map(|spec| route::of(&spec.annotations.labels)) {
+        closed.remove(&served.address());
+    }
+    closed
+}
+
 /// A service that stays at the new version keeps what it may need, and what it has taken from another.
 fn keep_together(undo: &mut Undo, state: &dyn ClusterState, earlier: &BTreeMap<&String, &ServiceSpec>, culprit: &str) {
     if !undo.kept.is_empty() {

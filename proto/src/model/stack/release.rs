@@ -112,6 +112,9 @@ pub struct Undo {
     /// The same, if they do not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped: BTreeSet<String>,
+    /// The addresses of the guarded routes of `removed` that no service gets back.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub closed: BTreeSet<String>,
     /// The apply that writes it, once that has begun.
     pub apply: Option<u64>,
     /// Why the earlier specs do not serve. For display.
@@ -184,6 +187,7 @@ impl Undo {
         let parts = [
             ("back at the earlier version", &self.restored),
             ("removed again", &self.removed),
+            ("guarded paths stay closed until a service has them, or `skep route rm`", &self.closed),
             ("left at the new version, which may have changed its data", &self.kept),
             ("handed back to Compose", &self.restarted),
             ("Compose's containers stay stopped; to return to them, remove the stack and start them", &self.stopped),
