@@ -18,6 +18,7 @@ use skep_stack::follow::{FollowOption, FollowRequest, Followed, Following};
 use self::retry::DeployFlags;
 use super::apply::cluster::explained;
 use crate::client::{Client, encode, is_not_found};
+use crate::output::advise;
 
 const DEFAULT_INTERVAL: &str = "1m";
 
@@ -158,6 +159,9 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
     println!("                The git server must trust `skep swarm ca`, or the daemon needs --dashboard-cert.");
     println!("Webhook secret: {hook_secret}");
     println!("Signing token:  {} (the same secret, for GitLab)", signing_token(&hook_secret));
+    if !is_followed {
+        advise("whoever can push to the repository can run any image that the cluster has or can pull.");
+    }
     if flags.deploy.detach { Ok(()) } else { retry::watch(stack, client).await }
 }
 
