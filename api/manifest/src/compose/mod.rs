@@ -74,7 +74,7 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     let names = Names { scope, variables: &project.variables, services: keys, volumes };
     let mut services: Vec<StackService> =
         top.services.iter().map(|entry| service::read(entry, &names, &mut networks, &mut files, problems)).collect();
-    traefik::suggest_routes(&services, problems);
+    traefik::suggest_routes(top.services, &services, problems);
     service::read_links(top.services, &mut services, problems);
     if !scope.options.is_swarm {
         service::read_shared_networks(top.services, &mut services, problems);

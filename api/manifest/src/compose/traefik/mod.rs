@@ -15,6 +15,7 @@ use skep_proto::text::printable;
 
 use crate::problem::Problems;
 use crate::stack::StackService;
+use crate::yaml;
 
 /// Routers of one service that are translated.
 const MAX_ROUTERS: usize = 20;
@@ -42,29 +43,32 @@ struct Entry {
 }
 
 /// Warns about each service that has routers and no route. A router may use the middlewares of any service.
-pub fn suggest_routes(services: &[StackService], problems: &mut Problems) {
+/// `sources` are the services as the file has them, in the same order.
+pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], problems: &mut Problems) {
     let middlewares = sections(services.iter().flat_map(labels), "middlewares");
-    for service in services.iter().filter(|service| !route::has_any(&service.spec.annotations.labels)) {
+    for (service, source) in
+        services.iter().zip(sources).filter(|(service, _)| !route::has_any(&service.spec.annotations.labels))
+    {
         if labels(service).any(|labels| labels.get("traefik.enable").is_some_and(|flag| !is_true(flag))) {
             continue;
         }
         let (routers, backends) = (sections(labels(service), "routers"), sections(labels(service), "services"));
-        let (mut entries, mut lacks) = (Vec::new(), BTreeSet::new());
+        let (mut entries, mut lacks) = (Vec::new(), BTreeSet::<String>::new());
         // The requests of a router that is left out may fall to any entry.
         let mut loses_guarded_router = routers.len() > MAX_ROUTERS;
         for (at, (name, router)) in routers.iter().take(MAX_ROUTERS + 1).enumerate() {
-            match Entry::of(router, &backends, &middlewares).filter(|_| at < MAX_ROUTERS) {
+            match Entry::of(router, &backends, &middlewares, exposed_port(source)) {
+                _ if at == MAX_ROUTERS => drop(lacks.insert("further routers".into())),
                 Some(entry) if entry.is_upgrade => {}
                 Some(mut entry) => {
                     lacks.append(&mut entry.lacks);
                     entries.push(entry);
                 }
-                None if at < MAX_ROUTERS => {
+                None => {
                     let mut used = router.get("middlewares").into_iter().flat_map(|names| list(names));
                     loses_guarded_router |= used.any(foreign_guards::may_be_guard);
                     lacks.insert(format!("the router {name}"));
                 }
-                None => drop(lacks.insert("further routers".into())),
             }
         }
         for entry in entries.iter_mut().filter(|entry| entry.lacks_guard || loses_guarded_router) {
@@ -96,6 +100,13 @@ pub fn suggest_routes(services: &[StackService], problems: &mut Problems) {
     }
 }
 
+/// Traefik takes a container's only port if no label names one.
+fn exposed_port(service: &yaml::Entry) -> Option<u16> {
+    let yaml::Value::Sequence(ports) = &service.value.get("expose")?.value else { return None };
+    let [only] = &ports[..] else { return None };
+    only.as_text()?.trim_end_matches("/tcp").parse().ok()
+}
+
 fn labels(service: &StackService) -> impl Iterator<Item = &Labels> {
     service.spec.task.containers.iter().map(|container| &container.labels).chain([&service.spec.annotations.labels])
 }
@@ -123,7 +134,12 @@ fn list(text: &str) -> impl Iterator<Item = &str> {
 
 impl Entry {
     /// `None` if no route matches the same requests, or it leads to Traefik itself.
-    fn of(router: &Section<'_>, backends: &Sections<'_>, middlewares: &Sections<'_>) -> Option<Self> {
+    fn of(
+        router: &Section<'_>,
+        backends: &Sections<'_>,
+        middlewares: &Sections<'_>,
+        exposed: Option<u16>,
+    ) -> Option<Self> {
         let (rule, mut entry) = (rule::parse(router.get("rule")?)?, Self::default());
         let one_or_all = |all: &[&str]| if let [only] = all { json!(only) } else { json!(all) };
         entry.set("host", if rule.hosts.is_empty() { json!("*") } else { one_or_all(&rule.hosts) });
@@ -148,7 +164,10 @@ impl Entry {
             }
         }
         if !entry.has("port") {
-            entry.lack("the port (add `port`, unless it is 80)".into());
+            match exposed {
+                Some(port) => entry.set("port", port),
+                None => entry.lack("the port (add `port`, unless it is 80)".into()),
+            }
         }
         let points = Vec::from_iter(router.get("entrypoints").into_iter().flat_map(|names| list(names)));
         for point in points.iter().filter(|point| !["web", "http", "websecure", "https"].contains(point)) {

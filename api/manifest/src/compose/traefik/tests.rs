@@ -107,3 +107,13 @@ fn a_hint_that_lacks_a_guard_cannot_be_pasted_unchanged() {
         assert_eq!(read.is_ok(), is_accepted, "{hint}");
     }
 }
+
+const ROUTER: &str = "labels: ['traefik.http.routers.a.rule=Host(`a.test`)']";
+
+#[test]
+fn the_only_exposed_port_is_that_of_the_route() {
+    for (ports, expected) in [("3000", "port: 3000"), ("3000/tcp", "port: 3000"), ("3000, 4000", "WITHOUT the port")] {
+        let hint = read(&format!("{ROUTER}\n    expose: [{ports}]")).warnings.concat();
+        assert!(hint.contains(expected), "{hint}");
+    }
+}
