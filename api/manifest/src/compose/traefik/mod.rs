@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use skep_proto::model::{Labels, route};
+use skep_proto::reference::Reference;
 use skep_proto::settings::foreign_guards;
 use skep_proto::text::printable;
 
@@ -45,6 +46,9 @@ struct Entry {
 /// Warns about each service that has routers and no route. A router may use the middlewares of any service.
 /// `sources` are the services as the file has them, in the same order.
 pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], problems: &mut Problems) {
+    if services.iter().flat_map(|service| service.spec.task.images()).any(is_traefik) {
+        return;
+    }
     let middlewares = sections(services.iter().flat_map(labels), "middlewares");
     for (service, source) in
         services.iter().zip(sources).filter(|(service, _)| !route::has_any(&service.spec.annotations.labels))
@@ -92,12 +96,17 @@ pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], proble
         // Compose reads `$` as a variable.
         let routes = routes.replace('$', "$$");
         let text = format!(
-            "skep's gateway does not read Traefik's labels; replace them by this, which says the same{but}: x-route: {routes}"
+            "skep's gateway does not read Traefik's labels; unless you run Traefik, replace them by this, \
+             which says the same{but}: x-route: {routes}"
         );
         if problems.spend(text.len(), service.location) {
             problems.warn(service.location, printable(&text));
         }
     }
+}
+
+fn is_traefik(image: &str) -> bool {
+    image.parse::<Reference>().is_ok_and(|image| image.familiar_name().rsplit('/').next() == Some("traefik"))
 }
 
 /// Traefik takes a container's only port if no label names one.

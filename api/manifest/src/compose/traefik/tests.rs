@@ -117,3 +117,11 @@ fn the_only_exposed_port_is_that_of_the_route() {
         assert!(hint.contains(expected), "{hint}");
     }
 }
+
+#[test]
+fn files_that_run_traefik_get_no_hint() {
+    for (image, has_hint) in [("traefik:v3.1", false), ("traefik/whoami", true)] {
+        let hint = read(&format!("{ROUTER}\n  proxy: {{image: '{image}'}}")).warnings.concat();
+        assert_eq!(hint.contains("x-route: "), has_hint, "{hint}");
+    }
+}
