@@ -123,6 +123,10 @@ fn key(example: &str) -> &str {
 
 /// What the reader says to a service with this line.
 fn answer(example: &str, is_swarm: bool) -> String {
+    // The reader accepts it, but the command builds nothing.
+    if is_swarm && key(example) == "build" {
+        return "ignored".to_owned();
+    }
     let others = ["image: web", "mem_limit: 1g"].map(|line| if key(line) == key(example) { "" } else { line });
     let others = others.join("\n    ");
     let file = format!(
