@@ -361,3 +361,12 @@ fn a_constraint_that_moves_a_volume_says_so() {
     );
     assert_eq!(notes("!=w2", ""), "");
 }
+
+#[test]
+fn a_mount_that_is_added_or_of_another_type_takes_one_line() {
+    let (_, observed) = applied("services: {db: {image: x, volumes: ['/srv:/a']}}\n");
+    let new = wanted("services: {db: {image: x, volumes: ['a:/a', 'b:/b']}}\nvolumes: {a: {}, b: {}}\n");
+    let text = plan(&new, &observed, PRUNE).to_string();
+    let expected = "    mount /a: bind /srv -> volume demo_a\n    mount /b: (none) -> volume demo_b\n";
+    assert!(text.contains(expected) && !text.contains("Mounts."), "{text}");
+}

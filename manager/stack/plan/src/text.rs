@@ -9,6 +9,16 @@ use skep_proto::text::escaped;
 
 use super::{Drift, Field, Loss, Plan, Step, describe};
 
+/// The fields for which one line stands when a mount is added, removed, or of another type.
+const MOUNT_KEYS: [&str; 6] = [
+    "Type",
+    "Source",
+    "Target",
+    "BindOptions.CreateMountpoint",
+    "VolumeOptions.NoCopy",
+    "VolumeOptions.Labels.com.docker.stack.namespace",
+];
+
 /// A plan for programs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Report {
@@ -79,6 +89,15 @@ impl fmt::Display for Plan {
 
 fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
     for field in fields.iter().filter(|field| !field.is_of_storage()).map(hidden) {
+        if let Some((target, key)) = mount_key(&field)
+            && MOUNT_KEYS.contains(&key.as_str())
+            && mount_field(fields, target, "Type").is_some()
+        {
+            if key == "Type" {
+                writeln!(f, "    {}", escaped(&mount_line(fields, target)))?;
+            }
+            continue;
+        }
         if let Some(line) = sent_files::line(&field) {
             writeln!(f, "    {}", escaped(&line))?;
             continue;
@@ -87,6 +106,26 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
         writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", shown(&field.path))))?;
     }
     Ok(())
+}
+
+/// The target of the field's mount, and the rest of its path.
+fn mount_key(field: &Field) -> Option<(&str, String)> {
+    let [_, spec, list, target, rest @ ..] = &field.path[..] else { return None };
+    (spec == "ContainerSpec" && list == "Mounts").then(|| (target.as_str(), rest.join(".")))
+}
+
+fn mount_field<'a>(fields: &'a [Field], target: &str, key: &str) -> Option<&'a Field> {
+    fields.iter().find(|field| mount_key(field).is_some_and(|(at, own)| at == target && own == key))
+}
+
+fn mount_line(fields: &[Field], target: &str) -> String {
+    let (mut old, mut new) = (Vec::new(), Vec::new());
+    for field in ["Type", "Source"].into_iter().filter_map(|key| mount_field(fields, target, key)) {
+        old.extend(field.old.iter().map(|value| value_shown(Some(value))));
+        new.extend(field.new.iter().map(|value| value_shown(Some(value))));
+    }
+    let side = |words: Vec<String>| if words.is_empty() { value_shown(None) } else { words.join(" ") };
+    format!("mount {target}: {} -> {}", side(old), side(new))
 }
 
 /// (action, kind, name, changed fields).
