@@ -259,3 +259,20 @@ fn an_export_has_the_policies_and_changes_nothing() {
     let (again, _) = apply(&read_as("export.yml", &text, &from.cluster, &from.objects), observed, &[]);
     assert_eq!(again.to_string(), "stack demo: no changes\n");
 }
+
+/// The number of warnings about `text` that contain `part`.
+fn warnings_with(part: &str, text: &str) -> usize {
+    read(text, &StackContext::of_any_cluster(), &[]).warnings.iter().filter(|one| one.contains(part)).count()
+}
+
+#[test]
+fn the_lost_guard_of_an_ingress_of_another_class_gets_a_warning() {
+    let guard = json!({"nginx.ingress.kubernetes.io/allowlist-source-range": "10.0.0.0/8"});
+    for (class, annotations, expected) in [("inner", &guard, 1), ("inner", &json!({}), 0), ("skep", &guard, 0)] {
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+            "metadata": {"name": "admin", "annotations": annotations},
+            "spec": {"ingressClassName": class, "defaultBackend": backend}});
+        assert_eq!(warnings_with("without its guard", &format!("{SHOP}---\n{ingress}")), expected, "{ingress}");
+    }
+}

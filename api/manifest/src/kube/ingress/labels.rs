@@ -59,6 +59,11 @@ impl<'a> Routes<'a> {
     /// Reports rules that lead nowhere, or to a host and path that another rule has.
     pub fn resolve(objects: &'a Objects, stack: &'a str, problems: &mut Problems) -> Self {
         let mut resolver = Resolver::new(objects, stack, problems);
+        // Only the API stores closed paths.
+        for ingress in objects.ingresses.iter().filter(|ingress| ingress.is_foreign && !objects.known.is_api) {
+            let text = "a wider route would serve the paths of this Ingress without its guard: use the class skep";
+            problems.warn(ingress.meta.location, text);
+        }
         let served = objects.ingresses.iter().filter(|ingress| !ingress.is_foreign).flat_map(|ingress| &ingress.rules);
         // A route of any namespace or stack would get the requests.
         let of_cluster = objects.known.routes.iter().map(|(address, _)| address);
