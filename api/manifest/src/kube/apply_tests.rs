@@ -276,3 +276,11 @@ fn the_lost_guard_of_an_ingress_of_another_class_gets_a_warning() {
         assert_eq!(warnings_with("without its guard", &format!("{SHOP}---\n{ingress}")), expected, "{ingress}");
     }
 }
+
+#[test]
+fn a_pod_of_an_earlier_release_warns_that_it_may_run_as_root() {
+    let text = SHOP.replace("shareProcessNamespace: true", "securityContext: {runAsNonRoot: true}");
+    let warnings = read(&text, &with_web(Model::First), &[]).warnings;
+    assert!(warnings.concat().contains("runAsNonRoot without runAsUser"), "{warnings:?}");
+    assert_eq!(warnings_with("runAsNonRoot", &text), 0);
+}

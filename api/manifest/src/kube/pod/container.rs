@@ -150,6 +150,7 @@ pub fn read(
     }
     security::container(
         of("securityContext").map(|node| &**node),
+        node.location,
         (shared.security, context.has_details()),
         &mut container,
         problems,

@@ -7,7 +7,7 @@ use skep_proto::model::container::Privileges;
 
 use crate::decode::{boolean, entries, items, parsed, text, texts, unknown_key};
 use crate::kube::unread_keys::UnreadKeys;
-use crate::problem::Problems;
+use crate::problem::{Problems, SourceLocation};
 use crate::yaml::{Entry, Node};
 
 /// The security context of a pod, which its containers inherit.
@@ -96,9 +96,10 @@ const UNREAD_CONTAINER_KEYS: UnreadKeys<'_> = UnreadKeys {
     ignored: &[SELINUX, ("appArmorProfile", "the node's default profile holds")],
 };
 
-/// Combines the security contexts of pod and container.
+/// Combines the security contexts of pod and container. `location` is that of the container.
 pub fn container(
     node: Option<&Node>,
+    location: SourceLocation,
     (pod, has_details): (&Pod, bool),
     container: &mut ContainerSpec,
     problems: &mut Problems,
@@ -121,17 +122,13 @@ pub fn container(
             _ => UNREAD_CONTAINER_KEYS.report(field, problems),
         }
     }
+    let location = node.map_or(location, |node| node.location);
     if has_details {
         super::details::of(container).non_root = user.not_root;
-    } else if user.not_root
-        && let Some(node) = node
-        && user.user.is_none()
-    {
-        problems
-            .warn(node.location, "runAsNonRoot without runAsUser is not enforced: the image's user runs the program");
+    } else if user.not_root && user.user.is_none() {
+        problems.warn(location, "runAsNonRoot without runAsUser is not enforced: the image's user runs the program");
     }
     if user.not_root && user.user == Some(0) {
-        let location = node.map_or(Default::default(), |node| node.location);
         problems.add(location, "runAsNonRoot and runAsUser: 0 contradict each other");
     }
     container.user = match (user.user, user.group) {
