@@ -284,3 +284,10 @@ fn a_pod_of_an_earlier_release_warns_that_it_may_run_as_root() {
     assert!(warnings.concat().contains("runAsNonRoot without runAsUser"), "{warnings:?}");
     assert_eq!(warnings_with("runAsNonRoot", &text), 0);
 }
+
+#[test]
+fn raw_sockets_under_an_egress_policy_get_a_warning() {
+    let limited = SHOP.replace("podSelector: {}", "podSelector: {}\n  policyTypes: [Egress]");
+    let dropped = limited.replace("nginx:1", "nginx:1\n        securityContext: {capabilities: {drop: [NET_RAW]}}");
+    assert_eq!([limited, dropped].map(|text| warnings_with("NET_RAW", &text)), [1, 0]);
+}

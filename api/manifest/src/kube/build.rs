@@ -60,6 +60,7 @@ pub fn with_workloads(
     for workload in &objects.workloads {
         build.workload(workload, &mut selected, problems);
     }
+    super::caveats::warn(objects, (&build.parts.services, &build.pods), problems);
     for (index, service) in objects.services.iter().enumerate().filter(|(_, service)| service.external_name.is_empty())
     {
         if !selected.contains(&index) {

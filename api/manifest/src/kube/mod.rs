@@ -11,6 +11,7 @@
 mod absent;
 mod autoscaler;
 mod build;
+mod caveats;
 mod claim;
 mod class;
 mod data;

@@ -63,7 +63,8 @@ pub fn applied(
 ) -> BTreeMap<String, AppliedPods> {
     let mut all: BTreeMap<String, AppliedPods> = BTreeMap::new();
     let mut of_first_model = Vec::new();
-    let mut needed = Vec::from_iter(objects.policies.iter().map(|(written, _)| objects.namespace_of(stack, written)));
+    let mut needed =
+        Vec::from_iter(objects.policies.iter().map(|(meta, _)| objects.namespace_of(stack, &meta.namespace)));
     for ((workload, service), pods) in objects.workloads.iter().zip(services).zip(pods) {
         let name = objects.namespace_of(stack, &workload.meta.namespace);
         match PodDetails::of_task(&service.spec.task) {
@@ -79,7 +80,7 @@ pub fn applied(
     // Policies and Services may be for pods of kubectl, or of later files.
     let has_workload = |written: &String| objects.workloads.iter().any(|workload| workload.meta.namespace == *written);
     let of_services = objects.services.iter().map(|own| &own.meta.namespace).filter(|written| !has_workload(written));
-    for written in objects.policies.iter().map(|(written, _)| written).chain(of_services) {
+    for written in objects.policies.iter().map(|(meta, _)| &meta.namespace).chain(of_services) {
         let new = || AppliedPods { stack: stack.to_owned(), ..AppliedPods::default() };
         all.entry(objects.namespace_of(stack, written)).or_insert_with(new);
     }
@@ -103,8 +104,8 @@ pub fn applied(
             applied.services.push(AppliedService { service: KubeService { frontends, ..service(own) }, needs_address });
         }
     }
-    for (written, policy) in &objects.policies {
-        if let Some(applied) = all.get_mut(&objects.namespace_of(stack, written)) {
+    for (meta, policy) in &objects.policies {
+        if let Some(applied) = all.get_mut(&objects.namespace_of(stack, &meta.namespace)) {
             applied.policies.push(with_cluster_names(policy.clone(), objects, stack));
         }
     }

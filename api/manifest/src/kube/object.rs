@@ -32,8 +32,7 @@ pub struct Objects {
     pub namespace_labels: BTreeMap<String, Labels>,
     /// The `spec` of PersistentVolumes by name.
     pub persistent_volumes: BTreeMap<String, Rc<Node>>,
-    /// With their namespaces.
-    pub policies: Vec<(String, Policy)>,
+    pub policies: Vec<(meta::Meta, Policy)>,
     /// In the order of the files.
     pub services: Vec<Service>,
     /// In the order of the files.
@@ -121,7 +120,7 @@ impl Objects {
             }
             "NetworkPolicy" if self.known.is_current() => {
                 let meta = meta::read(metadata, location, true, problems);
-                self.policies.push((meta.namespace, super::policy::read(node, problems)));
+                self.policies.push((meta, super::policy::read(node, problems)));
             }
             "ServiceAccount" if self.known.is_current() => {
                 let meta = meta::read(metadata, location, true, problems);
@@ -218,7 +217,7 @@ impl Objects {
     pub fn namespace_of(&self, stack: &str, written: &str) -> String {
         let of_workloads = self.workloads.iter().map(|workload| &workload.meta.namespace);
         let of_services = self.services.iter().map(|service| &service.meta.namespace);
-        let mut of_files = of_workloads.chain(of_services).chain(self.policies.iter().map(|(namespace, _)| namespace));
+        let mut of_files = of_workloads.chain(of_services).chain(self.policies.iter().map(|(meta, _)| &meta.namespace));
         if self.known.is_api || !of_files.any(|own| own == written) {
             written.to_owned()
         } else if written == meta::DEFAULT || written == stack {
