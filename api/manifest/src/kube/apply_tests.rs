@@ -291,3 +291,10 @@ fn raw_sockets_under_an_egress_policy_get_a_warning() {
     let dropped = limited.replace("nginx:1", "nginx:1\n        securityContext: {capabilities: {drop: [NET_RAW]}}");
     assert_eq!([limited, dropped].map(|text| warnings_with("NET_RAW", &text)), [1, 0]);
 }
+
+#[test]
+fn a_published_port_that_a_policy_restricts_gets_a_warning() {
+    let published = SHOP.replace("spec: {selector:", "spec: {type: NodePort, selector:");
+    let opening = |port: &str| published.replace("ingress: [", &format!("ingress: [{{ports: [{{port: {port}}}]}}, "));
+    assert_eq!(["80", "8080", "http"].map(|port| warnings_with("past its policies", &opening(port))), [1, 0, 0]);
+}

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::kube::namespace::{self, Policy};
+use skep_proto::model::kube::namespace::{self, Policy, PolicyPeer, PolicyPort, PolicyRule};
+use skep_proto::model::service::Protocol;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
 
 use super::meta::Meta;
 use super::object::Objects;
+use super::service::Service;
 use super::workload::Workload;
 use crate::problem::{Problems, SourceLocation};
 use crate::stack::StackService;
@@ -29,6 +31,7 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
     let all = objects.workloads.iter().zip(services).zip(pods);
     let all = Vec::from_iter(all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }));
     for built in &all {
+        built.warn_of_ports_past_policies(problems);
         // The API warns of each egress policy.
         if !objects.known.is_api {
             built.warn_of_raw_sockets(problems);
@@ -73,6 +76,59 @@ impl Built<'_> {
                 own.name
             );
             warn_at(&[own.location, meta.location], &text, problems);
+        }
+    }
+
+    fn is_behind(&self, service: &Service) -> bool {
+        service.meta.namespace == self.workload.meta.namespace
+            && !service.selector.is_empty()
+            && service.selector.matches(&self.pods.labels)
+    }
+
+    /// The ports of its pods that Services publish on the nodes.
+    fn published(&self) -> Vec<(&Meta, Protocol, u16)> {
+        let mut found = Vec::new();
+        for service in self.objects.services.iter().filter(|service| self.is_behind(service)) {
+            for port in service.ports.iter().filter(|port| !service.published(port).is_empty()) {
+                let number = self.pods.port(&port.target, port.protocol);
+                found.extend(number.map(|number| (&service.meta, port.protocol, number)));
+            }
+        }
+        found
+    }
+
+    fn is_open_to_all(&self, rule: &PolicyRule, protocol: Protocol, number: u16) -> bool {
+        let is_anyone = |peer: &PolicyPeer| match peer {
+            PolicyPeer::Block { range, except } => range.prefix_len() == 0 && except.is_empty(),
+            PolicyPeer::Pods { .. } => false,
+        };
+        let has_number = |port: &PolicyPort| {
+            let Some(target) = &port.port else { return true };
+            self.pods.port(target, protocol).is_some_and(|first| (first..=port.last.unwrap_or(first)).contains(&number))
+        };
+        (rule.peers.is_empty() || rule.peers.iter().any(is_anyone))
+            && (rule.ports.is_empty() || rule.ports.iter().any(|port| port.protocol == protocol && has_number(port)))
+    }
+
+    /// A connection to a published port of another node has the address of the client's node, which no policy refuses.
+    fn warn_of_ports_past_policies(&self, problems: &mut Problems) {
+        let policies = Vec::from_iter(self.policies().filter(|(_, policy)| policy.ingress.is_some()));
+        if policies.is_empty() {
+            return;
+        }
+        for (service, protocol, number) in self.published() {
+            let mut rules = policies.iter().flat_map(|(_, policy)| policy.ingress.iter().flatten());
+            if rules.any(|rule| self.is_open_to_all(rule, protocol, number)) {
+                continue;
+            }
+            let text = format!(
+                "the Service {} publishes port {number} of {}, so any container of the cluster can reach it past its \
+                 policies: use the type ClusterIP",
+                service.name, self.workload.meta.name
+            );
+            let mut locations = vec![service.location, self.workload.meta.location];
+            locations.extend(policies.iter().map(|(meta, _)| meta.location));
+            warn_at(&locations, &text, problems);
         }
     }
 }
