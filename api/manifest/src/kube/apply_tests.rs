@@ -298,3 +298,14 @@ fn a_published_port_that_a_policy_restricts_gets_a_warning() {
     let opening = |port: &str| published.replace("ingress: [", &format!("ingress: [{{ports: [{{port: {port}}}]}}, "));
     assert_eq!(["80", "8080", "http"].map(|port| warnings_with("past its policies", &opening(port))), [1, 0, 0]);
 }
+
+#[test]
+fn new_labels_get_a_warning_if_they_change_the_policies_of_old_pods() {
+    let cluster = StackContext::of_any_cluster();
+    let text = SHOP.replace("podSelector: {}", "podSelector: {matchLabels: {tier: inner}}");
+    let earlier = apply(&read(&text, &cluster, &[]), Observed::default(), &[]).1.last.unwrap().objects;
+    for (label, expected) in [("tier: inner", true), ("version: two", false)] {
+        let changed = text.replace("{labels: {", &format!("{{labels: {{{label}, "));
+        assert_eq!(read(&changed, &cluster, &earlier).warnings.concat().contains("the old pods of web"), expected);
+    }
+}

@@ -9,6 +9,7 @@ use skep_proto::model::{ContainerSpec, ServiceSpec};
 
 use super::meta::Meta;
 use super::object::Objects;
+use super::selector::Selector;
 use super::service::Service;
 use super::workload::Workload;
 use crate::problem::{Problems, SourceLocation};
@@ -35,6 +36,34 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
         // The API warns of each egress policy.
         if !objects.known.is_api {
             built.warn_of_raw_sockets(problems);
+        }
+    }
+}
+
+/// For `skep apply`, whose pods have no stored templates. `before` are the objects of the last revision.
+pub fn warn_of_new_labels(before: &Objects, objects: &Objects, problems: &mut Problems) {
+    for workload in &objects.workloads {
+        let own = &workload.meta;
+        let is_same = |old: &&Workload| {
+            old.kind == workload.kind && old.meta.namespace == own.namespace && old.meta.name == own.name
+        };
+        let Some(old) = before.workloads.iter().find(is_same) else { continue };
+        let differs =
+            |pods: &Selector| pods.matches(&old.template.meta.labels) != pods.matches(&workload.template.meta.labels);
+        for (meta, policy) in &objects.policies {
+            let is_here = meta.namespace == own.namespace;
+            let mut peers = policy.ingress.iter().chain(&policy.egress).flatten().flat_map(|rule| &rule.peers);
+            let differs_as_peer = peers.any(|peer| match peer {
+                PolicyPeer::Pods { namespaces, pods } => (is_here || namespaces.is_some()) && differs(pods),
+                PolicyPeer::Block { .. } => false,
+            });
+            if differs_as_peer || (is_here && differs(&policy.pods)) {
+                let text = format!(
+                    "the policy {} treats the old pods of {} by the new labels at once, before they are replaced",
+                    meta.name, own.name
+                );
+                problems.warn(own.location, text);
+            }
         }
     }
 }

@@ -71,6 +71,11 @@ pub fn read(
     let namespaces = cluster
         .is_current()
         .then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods, frontends));
+    if !objects.policies.is_empty() {
+        let nodes = Vec::from_iter(earlier.iter().map(|object| of_json(&object.document, SourceLocation::default())));
+        let before = objects_of(nodes.iter(), cluster, &mut Problems::new());
+        super::caveats::warn_of_new_labels(&before, &objects, problems);
+    }
     let mut known = Problems::new();
     let before =
         if others.is_empty() { Parts::default() } else { parts_before(earlier, scope.stack, cluster, &mut known) };
