@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{self, Policy, PolicyPeer, PolicyPort, PolicyRule};
+use skep_proto::model::route::{self, Route, RouteAddress};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
 
@@ -33,8 +34,10 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
     let all = Vec::from_iter(all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }));
     for built in &all {
         built.warn_of_ports_past_policies(problems);
-        // The API warns of each egress policy.
-        if !objects.known.is_api {
+        // A manager reviews the guards of an apply, and the API warns of each egress policy.
+        if objects.known.is_api {
+            built.warn_of_ways_past_guards(problems);
+        } else {
             built.warn_of_raw_sockets(problems);
         }
     }
@@ -158,6 +161,34 @@ impl Built<'_> {
             let mut locations = vec![service.location, self.workload.meta.location];
             locations.extend(policies.iter().map(|(meta, _)| meta.location));
             warn_at(&locations, &text, problems);
+        }
+    }
+
+    fn warn_of_ways_past_guards(&self, problems: &mut Problems) {
+        let own = &self.workload.meta;
+        let is_isolated = self.policies().any(|(_, policy)| policy.ingress.is_some());
+        for route in route::of(&self.spec.annotations.labels).into_iter().filter(Route::has_guard) {
+            let address = RouteAddress::from(route.clone());
+            let Some(ingress) = self.objects.ingresses.iter().find(|one| one.serves(&address)) else { continue };
+            for (service, protocol, number) in self.published() {
+                if protocol == Protocol::Tcp && number == route.port {
+                    let text = format!(
+                        "the published port of the Service {} bypasses the guard of {address}: use the type ClusterIP",
+                        service.name
+                    );
+                    warn_at(&[service.location, ingress.meta.location, own.location], &text, problems);
+                }
+            }
+            if route.forward_auth().is_some() && !is_isolated {
+                let text = format!(
+                    "any pod can reach {} past its auth-url, and claim to be any user: add a NetworkPolicy",
+                    own.name
+                );
+                let mut locations = vec![ingress.meta.location, own.location];
+                let services = self.objects.services.iter().filter(|service| self.is_behind(service));
+                locations.extend(services.map(|service| service.meta.location));
+                warn_at(&locations, &text, problems);
+            }
         }
     }
 }

@@ -114,3 +114,27 @@ async fn a_host_port_is_published_once() {
         [Some(8080)]
     );
 }
+
+async fn warnings_of(fake: &Fake, method: &str, uri: &str, body: &Value) -> String {
+    send(fake, Role::Admin, method, uri, body).await.unwrap().0.warnings.concat()
+}
+
+/// It leads to the Service `web`.
+fn ingress(host: &str) -> Value {
+    let mut object = example(known("Ingress"), "web");
+    object["spec"]["rules"][0]["host"] = json!(host);
+    object
+}
+
+#[tokio::test]
+async fn ways_past_the_guard_of_an_ingress_get_a_warning() {
+    let (mut fake, services, mut guarded) = (shop().await, collection(known("Service")), ingress("web.test"));
+    fake.add_pod_network();
+    accepted(&mut fake, "POST", &services, example(known("Service"), "web")).await;
+    guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-url": "https://sso.test/verify"});
+    assert!(warnings_of(&fake, "POST", INGRESSES, &guarded).await.contains("any pod can reach web"));
+    accepted(&mut fake, "POST", &collection(known("NetworkPolicy")), example(known("NetworkPolicy"), "all")).await;
+    assert_eq!(store(&mut fake, Role::Admin, "POST", INGRESSES, &guarded).await.warnings, [""; 0]);
+    let said = warnings_of(&fake, MERGE, &format!("{services}/web"), &json!({"spec": {"type": "NodePort"}})).await;
+    assert!(said.contains("bypasses the guard of web.test"), "{said}");
+}

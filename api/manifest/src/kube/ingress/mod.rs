@@ -124,6 +124,10 @@ fn read_spec(spec: &Node, meta: Meta, problems: &mut Problems) -> Ingress {
 }
 
 impl Ingress {
+    pub fn serves(&self, address: &RouteAddress) -> bool {
+        !self.is_foreign && self.rules.iter().any(|rule| rule.address == *address)
+    }
+
     /// Adds a rule for the other form of each host, unless the Ingress serves that too.
     fn add_redirects(&mut self) {
         let own = self.rules.iter().filter(|rule| rule.is_root() && !rule.is_exact);
