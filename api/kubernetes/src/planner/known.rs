@@ -13,6 +13,7 @@ use skep_proto::model::{Document, Service, route};
 
 use super::manifest::Manifest;
 use super::{Applied, Inputs};
+use crate::view::origin::Origin;
 use crate::view::{World, meta, revision};
 
 impl Inputs<'_> {
@@ -35,6 +36,7 @@ impl Inputs<'_> {
         ports.extend(handovers.iter().map(|(port, handover)| (*port, handover.to.clone())));
         ClusterContext {
             routes: if has_ingress { routes(self.world) } else { Vec::new() },
+            authenticated: if has_ingress { self.authenticated() } else { Vec::new() },
             generations: self.generations.clone(),
             subnet: self.world.pod_subnet(),
             models: models.collect(),
@@ -50,6 +52,16 @@ impl Inputs<'_> {
             ingress_classes: self.world.ingress_classes(),
             ..ClusterContext::default()
         }
+    }
+
+    /// See `ClusterContext::authenticated`.
+    fn authenticated(&self) -> Vec<route::Route> {
+        let mut found = Vec::new();
+        for service in self.world.0.services().iter().filter(|one| Origin::of(one).namespace != self.namespace) {
+            let routes = self.world.0.routes_of(service);
+            found.extend(routes.served.iter().filter(|route| route.forward_auth().is_some()).cloned());
+        }
+        found
     }
 
     /// A service keeps its model until its template changes. One of the first then keeps the network of its addresses.

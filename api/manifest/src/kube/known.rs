@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
-use skep_proto::model::route::RouteAddress;
+use skep_proto::model::route::{Route, RouteAddress};
 use skep_proto::model::service::Protocol;
 use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
@@ -44,6 +44,8 @@ pub struct ClusterContext {
     pub gateway: (Vec<u16>, bool),
     /// The address of each route, and its service.
     pub routes: Vec<(RouteAddress, String)>,
+    /// The routes of other namespaces and stacks that have forward-auth.
+    pub authenticated: Vec<Route>,
     /// Whether all managers have cluster version 14.
     pub has_life_cycle: bool,
     /// A node has a release without the [filters](skep_proto::model::route::filters) of routes.

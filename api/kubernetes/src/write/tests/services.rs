@@ -138,3 +138,14 @@ async fn ways_past_the_guard_of_an_ingress_get_a_warning() {
     let said = warnings_of(&fake, MERGE, &format!("{services}/web"), &json!({"spec": {"type": "NodePort"}})).await;
     assert!(said.contains("bypasses the guard of web.test"), "{said}");
 }
+
+#[tokio::test]
+async fn an_ingress_that_takes_the_host_of_a_forward_auth_gets_a_warning() {
+    let mut fake = shop().await;
+    let labels = [("skep.route", "wiki.test"), ("skep.route.forward-auth", "https://sso.test:443/verify")];
+    fake.update("shop_db", |spec| {
+        spec.annotations.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    });
+    assert!(warnings_of(&fake, "POST", INGRESSES, &ingress("sso.test")).await.contains("who may enter wiki.test"));
+    assert_eq!(warnings_of(&fake, "POST", INGRESSES, &ingress("web.test")).await, "");
+}

@@ -188,6 +188,7 @@ impl<'a> Resolver<'a> {
             problems.refuse_if_new(rule.location, conflict.clone());
             return Err(conflict);
         }
+        self.warn_of_authority(ingress, rule, problems);
         let main = match self.mains.get(&rule.address) {
             Some(main) if ingress.is_canary() => main,
             None if ingress.is_canary() && rule.redirects.is_none() => {
@@ -217,6 +218,21 @@ impl<'a> Resolver<'a> {
             return Err("auth-url and certificates for wildcards need this release on all nodes".into());
         }
         Ok((port, labels))
+    }
+
+    /// Warns if the forward-auth of another namespace's route would ask the pods of this rule.
+    fn warn_of_authority(&self, ingress: &Ingress, rule: &Rule, problems: &mut Problems) {
+        for guarded in &self.objects.known.authenticated {
+            if let Some(auth) = guarded.forward_auth()
+                && auth.host(guarded) == Some(rule.address.host.as_str())
+                && let Ok(routes) = read_trial(ingress.route(rule, "trial", 80))
+                && routes.iter().any(|own| auth.is_served_by(own, guarded))
+            {
+                let address = guarded.address();
+                let text = format!("this rule now decides who may enter {address}, whose forward-auth names its host");
+                problems.warn(rule.location, text);
+            }
+        }
     }
 
     /// Those that depend on other objects. A canary has the guards of its main Ingress, as in ingress-nginx.
@@ -323,7 +339,7 @@ impl Ingress {
     pub(super) fn address_of(&self, rule: &Rule) -> Result<RouteAddress, String> {
         let (mut labels, name) = (rule.labels("trial", 80), "trial");
         labels.extend(self.options.route.get("exact").map(|flag| (key(name, "exact"), flag.clone())));
-        read_trial(labels)
+        Ok(read_trial(labels)?.into_iter().next().map(RouteAddress::from).unwrap_or_default())
     }
 
     /// Checks the options of a rule.
@@ -343,11 +359,10 @@ impl Ingress {
     }
 }
 
-fn read_trial(mut labels: Labels) -> Result<RouteAddress, String> {
+fn read_trial(mut labels: Labels) -> Result<Vec<route::Route>, String> {
     labels.extend([(key("trial", "group"), "trial".into()), (key("trial", "tls"), "none".into())]);
     normalise(&mut labels, Object::Service);
-    let routes = route::read(&labels).map_err(|why| why.replace("the label skep.route.trial", "the rule"))?;
-    Ok(routes.into_iter().next().map(RouteAddress::from).unwrap_or_default())
+    route::read(&labels).map_err(|why| why.replace("the label skep.route.trial", "the rule"))
 }
 
 impl Rule {
