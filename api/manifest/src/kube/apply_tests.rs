@@ -309,3 +309,10 @@ fn new_labels_get_a_warning_if_they_change_the_policies_of_old_pods() {
         assert_eq!(read(&changed, &cluster, &earlier).warnings.concat().contains("the old pods of web"), expected);
     }
 }
+
+#[test]
+fn a_named_port_with_two_numbers_gets_a_warning() {
+    let canary = SHOP.rsplit("---").next().unwrap().replace("{name: web}", "{name: canary}");
+    let with = |number: &str| format!("{SHOP}---{}", canary.replace("8080", number));
+    assert_eq!(["8080", "9090"].map(|number| warnings_with("only some of its pods", &with(number))), [0, 1]);
+}

@@ -11,7 +11,7 @@ use skep_proto::model::{ContainerSpec, ServiceSpec};
 use super::meta::Meta;
 use super::object::Objects;
 use super::selector::Selector;
-use super::service::Service;
+use super::service::{Service, ServiceType};
 use super::workload::Workload;
 use crate::problem::{Problems, SourceLocation};
 use crate::stack::StackService;
@@ -41,6 +41,11 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
             built.warn_of_raw_sockets(problems);
         }
     }
+    if objects.known.is_current() {
+        for service in objects.services.iter().filter(|service| service.service_type != ServiceType::Headless) {
+            warn_of_named_ports(service, &all, problems);
+        }
+    }
 }
 
 /// For `skep apply`, whose pods have no stored templates. `before` are the objects of the last revision.
@@ -67,6 +72,24 @@ pub fn warn_of_new_labels(before: &Objects, objects: &Objects, problems: &mut Pr
                 );
                 problems.warn(own.location, text);
             }
+        }
+    }
+}
+
+/// The address of a Service translates each port in one way.
+fn warn_of_named_ports(service: &Service, all: &[Built<'_>], problems: &mut Problems) {
+    let selected = Vec::from_iter(all.iter().filter(|built| built.is_behind(service)));
+    for port in &service.ports {
+        let mut targets = selected
+            .iter()
+            .filter_map(|built| Some((&built.workload.meta, built.pods.port(&port.target, port.protocol)?)));
+        let Some((first, number)) = targets.next() else { continue };
+        for (other, _) in targets.filter(|(_, own)| *own != number) {
+            let text = format!(
+                "port {} of the Service {} reaches only some of its pods: give its targetPort one number in all",
+                port.port, service.meta.name
+            );
+            warn_at(&[port.location, first.location, other.location], &text, problems);
         }
     }
 }
