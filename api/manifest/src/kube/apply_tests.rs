@@ -316,3 +316,10 @@ fn a_named_port_with_two_numbers_gets_a_warning() {
     let with = |number: &str| format!("{SHOP}---{}", canary.replace("8080", number));
     assert_eq!(["8080", "9090"].map(|number| warnings_with("only some of its pods", &with(number))), [0, 1]);
 }
+
+#[test]
+fn an_only_pod_that_may_stop_for_its_successor_gets_a_warning() {
+    let text = SHOP.replace("containerPort: 8080", "containerPort: 8080, hostPort: 8080");
+    let specs = ["replicas: 1", "replicas: 2", "strategy: {rollingUpdate: {maxUnavailable: 0}}"];
+    assert_eq!(specs.map(|spec| warnings_with("the only pod", &text.replace("replicas: 2", spec))), [1, 0, 0]);
+}

@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{self, Policy, PolicyPeer, PolicyPort, PolicyRule};
 use skep_proto::model::route::{self, Route, RouteAddress};
-use skep_proto::model::service::Protocol;
-use skep_proto::model::{ContainerSpec, ServiceSpec};
+use skep_proto::model::service::{Protocol, PublishMode};
+use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
 
 use super::meta::Meta;
 use super::object::Objects;
 use super::selector::Selector;
 use super::service::{Service, ServiceType};
-use super::workload::Workload;
+use super::workload::{Kind, Workload};
 use crate::problem::{Problems, SourceLocation};
 use crate::stack::StackService;
 
@@ -33,6 +34,7 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
     let all = objects.workloads.iter().zip(services).zip(pods);
     let all = Vec::from_iter(all.map(|((workload, one), pods)| Built { objects, workload, spec: &one.spec, pods }));
     for built in &all {
+        built.warn_of_downtime(problems);
         built.warn_of_ports_past_policies(problems);
         // A manager reviews the guards of an apply, and the API warns of each egress policy.
         if objects.known.is_api {
@@ -212,6 +214,22 @@ impl Built<'_> {
                 locations.extend(services.map(|service| service.meta.location));
                 warn_at(&locations, &text, problems);
             }
+        }
+    }
+
+    /// Where only rounding forbids it, a rollout stops a pod whose successor needs its node. Kubernetes would wait.
+    fn warn_of_downtime(&self, problems: &mut Problems) {
+        let Some(pace) = self.spec.order.and_then(|order| order.pace) else { return };
+        let is_alone =
+            self.workload.kind == Kind::Deployment && matches!(self.spec.mode, ServiceMode::Replicated { replicas: 1 });
+        let is_rounded = matches!(pace.unavailable, Amount::Percent(1..)) && pace.min_available(1) == 1;
+        let mut terms = PodDetails::of_task(&self.spec.task).into_iter().flat_map(|pod| &pod.pod_anti_affinity);
+        let avoids_itself = terms
+            .any(|term| !term.same_revision && term.pods.as_ref().is_some_and(|pods| pods.matches(&self.pods.labels)));
+        if is_alone && is_rounded && (avoids_itself || self.spec.ports().any(|port| port.mode == PublishMode::Host)) {
+            let text = "if its anti-affinity or host port leaves no other node, a rollout stops the only pod first: \
+                        set maxUnavailable to 0 to wait, or to 1 to allow that";
+            problems.warn(self.workload.meta.location, text);
         }
     }
 }
