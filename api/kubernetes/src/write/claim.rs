@@ -115,3 +115,10 @@ pub fn left_unprotected(world: &World, class: &Value) -> Option<String> {
     let claims = Some(claims.iter().filter(is_of_class).count()).filter(|claims| *claims > 0)?;
     Some(format!("the backups and standbys of this class end for {}", skep_proto::quantity::count(claims, "claim")))
 }
+
+/// A warning about the deletion of a former member's claim. All members have one spec, which names its next volume.
+pub fn restarted_members(world: &World, namespace: &str, name: &str) -> Option<String> {
+    let (prefix, _) = name.rsplit_once('-').filter(|(_, ordinal)| ordinal.parse::<u32>().is_ok())?;
+    let set = world.set_of_claim(namespace, &format!("{prefix}-0"))?;
+    Some(format!("this restarts the members of the StatefulSet {}, one at a time", set.name()))
+}

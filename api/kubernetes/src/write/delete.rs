@@ -77,6 +77,7 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
     }
     if kind.kind == "PersistentVolumeClaim" {
         claim::check_unused(world, namespace, name)?;
+        warnings.extend(claim::restarted_members(world, namespace, name));
     }
     if kind.kind == "PersistentVolume" && live["status"]["phase"] == "Bound" {
         return Err(Refusal::forbidden(format!("persistentvolumes \"{name}\" is bound to a claim: delete that first")));

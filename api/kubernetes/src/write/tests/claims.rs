@@ -163,3 +163,14 @@ async fn failures_of_a_volume_are_events_of_its_claim() {
     let shown = events.iter().map(|event| ["type", "reason", "message"].map(|key| event[key].as_str().unwrap()));
     assert_eq!(Vec::from_iter(shown), [["Warning", "FailedBackup", "no space"], ["Warning", "FailedMove", "no node"]]);
 }
+
+#[tokio::test]
+async fn deleting_the_claim_of_a_former_member_warns_of_the_restart_of_the_others() {
+    let mut fake = shop().await;
+    create(&mut fake, &workload("StatefulSet")).await;
+    for (replicas, expected) in [(1, true), (0, false)] {
+        accepted(&mut fake, MERGE, &uri("StatefulSet", "pg"), json!({"spec": {"replicas": replicas}})).await;
+        let warnings = delete(&mut fake, CLAIM, &format!("data-pg-{replicas}")).await;
+        assert_eq!(warnings.concat().contains("restarts the members of the StatefulSet pg"), expected);
+    }
+}
