@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use skep_proto::model::autoscale::Autoscale;
 
 use super::change::{Change, PatchKind};
 use super::object;
@@ -92,8 +93,21 @@ impl Decide for Scaling {
         let mut patch =
             path.rsplit('.').filter(|key| !key.is_empty()).fold(json!(spec.replicas), |value, key| json!({key: value}));
         patch["metadata"] = json!({"resourceVersion": resource_version});
-        object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &self.options)
+        let mut decision = object::decide(world, target, &Change::Patch(patch, PatchKind::Merge), &self.options)?;
+        decision.answer.warnings.extend(autoscaling(world, target).map(|Autoscale { min, max, .. }| {
+            format!("replicas has no effect while {} is autoscaled from {min} to {max}", target.name())
+        }));
+        Ok(decision)
     }
+}
+
+fn autoscaling(world: &World, target: &Target) -> Option<Autoscale> {
+    let (kind, namespace, name) = (&target.kind, target.namespace(), target.name());
+    let service = match world.document(kind, namespace, name) {
+        Some(document) => world.service_of(&document)?,
+        None => world.docker_service(kind, namespace, name)?.0,
+    };
+    Autoscale::of(&service.spec)
 }
 
 fn paths(kind: &Kind) -> Option<&ScalePaths> {

@@ -403,3 +403,13 @@ async fn a_misspelt_setting_is_a_warning_and_a_misspelt_guard_is_refused() {
     let (scaled, _) = send(&fake, Role::Admin, MERGE, WEB, &json!({"spec": {"replicas": 3}})).await.unwrap();
     assert_eq!(scaled.warnings, [""; 0]);
 }
+
+#[tokio::test]
+async fn scaling_an_autoscaled_workload_gets_a_warning() {
+    let (mut fake, kind) = (shop().await, known("HorizontalPodAutoscaler"));
+    let (uri, scale) = (format!("{WEB}/scale"), json!({"spec": {"replicas": 0}}));
+    assert_eq!(send(&fake, Role::Admin, MERGE, &uri, &scale).await.unwrap().0.warnings, [""; 0]);
+    accepted(&mut fake, "POST", &collection(kind), example(kind, "web")).await;
+    let warnings = send(&fake, Role::Admin, MERGE, &uri, &scale).await.unwrap().0.warnings;
+    assert_eq!(warnings, ["replicas has no effect while web is autoscaled from 1 to 2"]);
+}
