@@ -1,6 +1,6 @@
 //! Admission: checks an object's schema, its name, and whether skep can use it.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use skep_manifest::ProblemKind;
 use skep_manifest::kube::PROVISIONER;
 use skep_manifest::kube::objects::{Finding, Read};
@@ -145,15 +145,15 @@ pub fn admit(
     if !causes.is_empty() {
         return Err(Refusal::invalid(kind, name, &causes));
     }
-    let warnings = |(read, position): (Read, usize)| -> Vec<Finding> {
+    let warnings = |object: &Value, (read, position): (Read, usize)| -> Vec<Finding> {
         // A Service may come before the pods that it selects, and after a StatefulSet.
         let own = read.warnings.into_iter().filter(|one| one.object == position && one.kind != ProblemKind::Missing);
-        own.filter(|warning| !USUAL.iter().any(|field| warning.field.ends_with(field))).collect()
+        own.filter(|warning| !is_usual(object, &warning.field)).collect()
     };
-    let mut found = warnings((read, position));
+    let mut found = warnings(object, (read, position));
     // Each warning is reported once, not on every change of the object.
     if let Some(old) = old.filter(|_| !found.is_empty()) {
-        let known = warnings(read_with(old));
+        let known = warnings(old, read_with(old));
         found.retain(|new| !known.iter().any(|old| (&old.field, &old.message) == (&new.field, &new.message)));
     }
     match found.iter().find(|warning| warning.kind == ProblemKind::RefusedIfNew) {
@@ -224,19 +224,20 @@ fn data_bytes(kind: &Kind, object: &Value) -> usize {
     data.chain(texts("binaryData").map(decoded)).sum()
 }
 
-/// Fields without an effect that defaulting or most charts set, so that a warning would say nothing. The manual lists
-/// them. The deadline has no effect only under `skep apply`.
-const USUAL: [&str; 12] = [
-    "reclaimPolicy",
-    "spec.successfulJobsHistoryLimit",
-    "spec.failedJobsHistoryLimit",
-    "spec.revisionHistoryLimit",
-    "spec.progressDeadlineSeconds",
-    "spec.sessionAffinity",
-    "spec.resources",
-    ".fsGroupChangePolicy",
-    ".supplementalGroupsPolicy",
-    ".ephemeral-storage",
-    ".terminationMessagePath",
-    ".terminationMessagePolicy",
-];
+/// Whether a field without an effect has its default, or is so common that a warning would say nothing. The manual
+/// lists the latter. The deadline has no effect only under `skep apply`.
+fn is_usual(object: &Value, field: &str) -> bool {
+    let pointer = format!("/{}", field.replace(['.', '['], "/").replace(']', ""));
+    let has = |default: Value| object.pointer(&pointer) == Some(&default);
+    match field.rsplit('.').next().unwrap_or_default() {
+        "successfulJobsHistoryLimit" => has(json!(3)),
+        "failedJobsHistoryLimit" => has(json!(1)),
+        "revisionHistoryLimit" => has(json!(10)),
+        "sessionAffinity" => has(json!("None")),
+        "supplementalGroupsPolicy" => has(json!("Merge")),
+        "terminationMessagePath" => has(json!("/dev/termination-log")),
+        "terminationMessagePolicy" => has(json!("File")),
+        "reclaimPolicy" | "progressDeadlineSeconds" | "fsGroupChangePolicy" => true,
+        _ => field.ends_with("spec.resources") || field.ends_with("requests.ephemeral-storage"),
+    }
+}

@@ -156,3 +156,12 @@ async fn the_service_of_the_api_and_the_default_accounts_always_exist() {
     store(&mut fake, Role::Admin, "DELETE", account, &json!({})).await;
     assert_eq!(mounts(&fake), [Value::Null]);
 }
+
+#[tokio::test]
+async fn an_ignored_field_gets_a_warning_unless_it_has_its_default() {
+    let fake = cluster().await;
+    for (policy, expected) in [("Merge", 0), ("Strict", 1)] {
+        let (uri, object) = with_pod(json!({"securityContext": {"supplementalGroupsPolicy": policy}}));
+        assert_eq!(send(&fake, Role::Admin, "POST", &uri, &object).await.unwrap().0.warnings.len(), expected);
+    }
+}
