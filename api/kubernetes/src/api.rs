@@ -281,7 +281,15 @@ impl Api {
             (Verb::Get, _) => {
                 let options = ReadOptions::read(&mut call.query, &target.kind)?;
                 review::check_selector(&call.user, &target.kind, &options.selector)?;
-                self.read(&*control, options, call.form()?, target).await
+                let mut response = self.read(&*control, options, call.form()?, target).await?;
+                // Programs ask for no table.
+                if target.name.is_none()
+                    && call.header(header::ACCEPT).contains("as=Table")
+                    && let Some(text) = World(control.state()).unlisted(target.kind.kind, target.namespace())
+                {
+                    refusal::warn(&mut response, &text);
+                }
+                Ok(response)
             }
             (Verb::Create | Verb::Update | Verb::Patch | Verb::Delete, _) => {
                 // The client may watch from the version that it is about to get.

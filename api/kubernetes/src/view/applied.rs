@@ -11,6 +11,17 @@ use super::origin::Origin;
 use super::template::{self, SERVICE_LABEL};
 
 impl World {
+    /// A warning for a list of this kind, if it lacks objects of `skep apply`.
+    pub fn unlisted(&self, kind: &str, namespace: &str) -> Option<String> {
+        let read = || self.0.document(&AppliedPods::path(namespace))?.read::<AppliedPods>().ok();
+        let (what, applied) = match kind {
+            "Service" => ("Services", read().filter(|applied| !applied.services.is_empty())?),
+            "NetworkPolicy" => ("policies", read().filter(|applied| !applied.policies.is_empty())?),
+            _ => return None,
+        };
+        Some(format!("the {what} of skep apply are not listed: see `skep stack export {} -o kube`", applied.stack))
+    }
+
     /// `metadata` and `spec` of the pods of a service that has no stored template.
     pub(super) fn template_of_spec(&self, origin: &Origin, service: &str, task: &TaskSpec) -> Value {
         let mut pod = template::of_task(&origin.name, service, task);

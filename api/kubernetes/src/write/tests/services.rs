@@ -1,5 +1,8 @@
 //! Written backends, and the classes of Ingresses.
 
+use skep_proto::model::document::Stored;
+use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::kube::namespace::Policy;
 use skep_proto::model::route;
 
 use super::*;
@@ -148,4 +151,12 @@ async fn an_ingress_that_takes_the_host_of_a_forward_auth_gets_a_warning() {
     });
     assert!(warnings_of(&fake, "POST", INGRESSES, &ingress("sso.test")).await.contains("who may enter wiki.test"));
     assert_eq!(warnings_of(&fake, "POST", INGRESSES, &ingress("web.test")).await, "");
+}
+
+#[test]
+fn a_list_says_that_it_lacks_the_objects_of_an_apply() {
+    let mut fake = Fake::default();
+    let applied = AppliedPods { stack: "shop".into(), policies: vec![Policy::default()], ..AppliedPods::default() };
+    fake.apply(Step::Put(Draft::new(None, AppliedPods::path("shop"), applied.content())));
+    assert_eq!(["NetworkPolicy", "Service"].map(|kind| fake.world().unlisted(kind, "shop").is_some()), [true, false]);
 }
