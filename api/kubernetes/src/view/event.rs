@@ -10,7 +10,7 @@ use skep_proto::model::transfer::MoveFailure;
 use skep_proto::model::{ClusterVolume, ServiceMode, Task, TaskState, Timestamp, Version};
 
 use super::World;
-use super::meta::{time, uid};
+use super::meta::{content, time, uid};
 use super::node;
 use super::origin::Origin;
 use super::pod_status::{bound_node, explain};
@@ -61,6 +61,7 @@ impl World {
         found.extend(self.problems(namespace));
         found.extend(self.rollouts(namespace));
         found.extend(self.of_claims(namespace));
+        found.extend(self.pending_balancers(namespace));
         found
     }
 
@@ -130,6 +131,22 @@ impl World {
             Some([Some(up), down])
         };
         self.documents(kind, namespace).into_iter().filter_map(show_one).flatten().flatten().collect()
+    }
+
+    fn pending_balancers(&self, namespace: Option<&str>) -> Vec<Value> {
+        let mut events = Vec::new();
+        for document in self.documents(known("Service"), namespace) {
+            if content(&document)["spec"]["type"] == "LoadBalancer"
+                && self.stored_service(&document)["status"]["loadBalancer"]["ingress"].is_null()
+            {
+                let object = json!({"kind": "Service", "apiVersion": "v1", "name": document.name(),
+                    "namespace": document.namespace(), "uid": uid(document.id.0)});
+                let text = "Waiting until it selects a workload, and no other service or route has one of its ports";
+                let changed = (document.meta.updated_at, document.meta.version);
+                events.push(show(&object, "EnsuringLoadBalancer", text, changed, document.id.0));
+            }
+        }
+        events
     }
 
     /// What has failed for the volumes of claims.

@@ -160,7 +160,7 @@ impl Affected {
             }
             "EndpointSlice" if of.kind == "Endpoints" => drop(self.namespaces.insert(namespace)),
             "Ingress" if of.kind == "IngressClass" => self.all = true,
-            "Event" if of.is_workload() || of.kind == "PersistentVolumeClaim" => {
+            "Event" if of.is_workload() || is_service || of.kind == "PersistentVolumeClaim" => {
                 self.namespaces.insert(namespace);
             }
             "PersistentVolumeClaim" if of.kind == "StatefulSet" => drop(self.namespaces.insert(namespace)),

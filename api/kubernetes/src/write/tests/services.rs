@@ -160,3 +160,14 @@ fn a_list_says_that_it_lacks_the_objects_of_an_apply() {
     fake.apply(Step::Put(Draft::new(None, AppliedPods::path("shop"), applied.content())));
     assert_eq!(["NetworkPolicy", "Service"].map(|kind| fake.world().unlisted(kind, "shop").is_some()), [true, false]);
 }
+
+#[tokio::test]
+async fn a_load_balancer_has_an_event_while_it_is_pending() {
+    let (mut fake, mut service) = (shop().await, example(known("Service"), "web"));
+    service["spec"]["type"] = json!("LoadBalancer");
+    accepted(&mut fake, "POST", &collection(known("Service")), service).await;
+    let waits = |fake: &Fake| fake.world().events(None).iter().any(|event| event["reason"] == "EnsuringLoadBalancer");
+    assert!(waits(&fake));
+    fake.publish("shop_web", 80, 80);
+    assert!(!waits(&fake));
+}
