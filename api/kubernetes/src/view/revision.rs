@@ -151,9 +151,11 @@ impl World {
             let is_newest = newest.id == document.id;
             // Tasks created by an earlier release lack the label and count towards the newest revision.
             let of_task = |task: &Task| task.service_labels.get(TEMPLATE_LABEL).map_or(is_newest, |of| of == hash);
-            let own: Vec<Task> = tasks.into_iter().filter(of_task).collect();
+            let (own, others): (Vec<Task>, Vec<Task>) = tasks.into_iter().partition(of_task);
             let counts = Counts::of(&service, &own, service.iteration());
-            Some((if is_newest { counts.desired } else { 0 }, counts.live, counts.ready, counts.available))
+            // During a rollout each one desires the pods that it has.
+            let has_all = is_newest && Counts::of(&service, &others, service.iteration()).live == 0;
+            Some((if has_all { counts.desired } else { 0 }, counts.live, counts.ready, counts.available))
         });
         let (desired, live, ready, available) = counts.unwrap_or_default();
         object["spec"]["replicas"] = json!(if live > 0 && desired == 0 { live } else { desired });

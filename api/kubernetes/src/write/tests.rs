@@ -413,3 +413,18 @@ async fn scaling_an_autoscaled_workload_gets_a_warning() {
     let warnings = send(&fake, Role::Admin, MERGE, &uri, &scale).await.unwrap().0.warnings;
     assert_eq!(warnings, ["replicas has no effect while web is autoscaled from 1 to 2"]);
 }
+
+#[tokio::test]
+async fn a_new_replica_set_desires_only_the_pods_that_its_rollout_has_reached() {
+    let mut fake = shop().await;
+    let template = json!({"metadata": {"labels": {"version": "two"}}});
+    accepted(&mut fake, MERGE, WEB, json!({"spec": {"template": template}})).await;
+    let desired = |fake: &Fake| {
+        let world = fake.world();
+        let revisions = world.revisions(known("Deployment"), "shop", "web");
+        Vec::from_iter(revisions.iter().map(|(document, _)| world.replica_set(document)["spec"]["replicas"].as_u64()))
+    };
+    assert_eq!(desired(&fake), [Some(1), Some(0)]);
+    fake.start("shop_web");
+    assert_eq!(desired(&fake), [Some(0), Some(1)]);
+}
