@@ -78,7 +78,11 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<C
     let is_waiting = target.sub == "log" && task.status.state < TaskState::Starting;
     if is_previous || is_waiting {
         // Between two restarts users want to know why the containers failed.
+        let was_restarted = task.status.pod.as_ref().is_some_and(|pod| pod.last_runs().any(|(at, _)| at == found.1));
         let text = match is_previous {
+            true if was_restarted => {
+                format!("the container was restarted within pod {name:?}, so its log continues: leave out --previous")
+            }
             true => format!("previous terminated container {wanted:?} in pod {name:?} not found"),
             false => format!("container in pod {name:?} is waiting to start: {}", task.status.description()),
         };
