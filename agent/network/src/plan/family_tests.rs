@@ -137,7 +137,8 @@ proptest! {
             };
             let led = PortRedirect { protocol: Protocol::Udp, port: 53, target: 5353 };
             let redirects = has_redirect.then_some(led).into_iter().collect();
-            ((NetworkId(1), *vip), Arc::new(VipBackends { tasks: (0..*count).map(task).collect(), redirects }))
+            let tasks = (0..*count).map(task).collect();
+            ((NetworkId(1), *vip), Arc::new(VipBackends { tasks, redirects, only_listed: false }))
         };
         let all_vips = vips.iter().map(vip_backends).collect();
         let tables = sandbox_tables(&all_vips, &[NetworkId(1)].into(), DnsPorts { udp: 1, tcp: 2 });

@@ -173,8 +173,12 @@ fn the_mesh_forwards_ports_in_ingress_mode_to_serving_tasks() {
 fn a_virtual_address_is_translated_to_serving_tasks_and_stays_known_without_any() {
     let mut view = world();
     let vips = |view: &NetworkView| vip::vips(view, &Backends::of(view), &Vips::new());
-    let vip_backends =
-        |tasks| Vips::unit((NET, any("10.0.1.200")), Arc::new(VipBackends { tasks, redirects: vec![REDIRECT] }));
+    let vip_backends = |tasks| {
+        Vips::unit(
+            (NET, any("10.0.1.200")),
+            Arc::new(VipBackends { tasks, redirects: vec![REDIRECT], only_listed: false }),
+        )
+    };
     assert_eq!(vips(&view), vip_backends(vec![any("10.0.1.10"), any("10.0.1.20")]));
     let tables = |view: &NetworkView, networks: &BTreeSet<NetworkId>| {
         vip::sandbox_tables(&vips(view), networks, DnsPorts { udp: 1, tcp: 2 })

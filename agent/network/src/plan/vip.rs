@@ -31,8 +31,10 @@ const SRCNAT: i32 = 100;
 pub struct VipBackends {
     /// Addresses of the tasks, in the order of their numbers.
     pub tasks: Vec<IpAddr>,
-    /// Ports that are translated to other ports; all others stay the same.
+    /// Ports that are translated.
     pub redirects: Vec<PortRedirect>,
+    /// Whether other ports are refused, if there are `redirects`. Otherwise they lead to the same port of a task.
+    pub only_listed: bool,
 }
 
 pub type Vips = OrdMap<(NetworkId, IpAddr), Arc<VipBackends>>;
@@ -62,7 +64,7 @@ fn vip_backends(
     let wanted: BTreeSet<IpAddr> = addresses.filter(|address| Ip::of(*address) == ip).collect();
     let known = before.get(&key(vip));
     let tasks = balance::arrange(known.map_or(&[], |target| target.tasks.as_slice()), &wanted);
-    let target = VipBackends { tasks, redirects: service.redirects.clone() };
+    let target = VipBackends { tasks, redirects: service.redirects.clone(), only_listed: false };
     known.filter(|known| ***known == target).cloned().unwrap_or_else(|| Arc::new(target))
 }
 
@@ -192,7 +194,7 @@ fn port(redirect: &PortRedirect) -> Value {
 
 /// The chain for a virtual address with this number of tasks, which all addresses of the same size share; `None`
 /// without tasks.
-fn chain(ip: Ip, VipBackends { tasks, redirects }: &VipBackends) -> Option<(String, Vec<Rule>)> {
+fn chain(ip: Ip, VipBackends { tasks, redirects, only_listed }: &VipBackends) -> Option<(String, Vec<Rule>)> {
     if tasks.is_empty() {
         return None;
     }
@@ -203,6 +205,9 @@ fn chain(ip: Ip, VipBackends { tasks, redirects }: &VipBackends) -> Option<(Stri
         return Some((format!("balance-{size}"), balanced.collect()));
     }
     let redirected = thresholds().map(|below| Rule::of(ip).balance_by_destination_and_port(TASKS, PORTS, below));
+    if *only_listed {
+        return Some((format!("listed-{size}"), redirected.collect()));
+    }
     Some((format!("redirect-{size}"), redirected.chain(balanced).collect()))
 }
 
@@ -239,8 +244,8 @@ fn sandbox_table<'a>(ip: Ip, vips: impl Iterator<Item = (IpAddr, &'a VipBackends
     // For containers that forward packets, such as a proxy in front of nested containers.
     table.base("vip-prerouting", Kind::Nat, Hook::Prerouting, DSTNAT, choose());
     table.base("vip-prerouting-again", Kind::Nat, Hook::Prerouting, DSTNAT + 1, choose());
-    // A packet that still has a virtual address as its destination has no task. It is refused, so that the client does
-    // not wait.
+    // A packet that still has a virtual address as its destination has no task, or no listed port. It is refused, so
+    // that the client does not wait.
     let refuse = vec![
         Rule::of(ip).destination_in(ALL).protocol(TCP).reject(true),
         Rule::of(ip).destination_in(ALL).reject(false),

@@ -28,7 +28,7 @@ impl Pods {
         let managers = view.peers.values().filter(|peer| peer.serves_api);
         let tasks = managers.filter_map(|peer| Some(node_addresses(infra, peer.index)?.mesh.into())).collect();
         let redirects = vec![PortRedirect { protocol: Protocol::Tcp, port: 443, target: API_PORT }];
-        vips.insert((network, address.into()), Arc::new(VipBackends { tasks, redirects }));
+        vips.insert((network, address.into()), Arc::new(VipBackends { tasks, redirects, only_listed: true }));
     }
 
     /// Updates `vips` for the namespaces with these names, which were as in `before`. Returns the differences.
@@ -65,7 +65,10 @@ impl Pods {
         let mut own = vips.clone();
         for (key, all) in self.sticky().filter_map(|key| Some((key, vips.get(&key)?))) {
             let tasks = all.tasks.iter().max_by_key(weight).into_iter().copied().collect();
-            own.insert(key, Arc::new(VipBackends { tasks, redirects: all.redirects.clone() }));
+            own.insert(
+                key,
+                Arc::new(VipBackends { tasks, redirects: all.redirects.clone(), only_listed: all.only_listed }),
+            );
         }
         own
     }
@@ -78,11 +81,10 @@ impl Pods {
         let with_address = namespace.spec.services.iter().filter_map(|service| Some((self.key(service)?, service)));
         let vip = |(key, service): (_, &KubeService)| {
             let pods = with_same_ports(namespace.backends(service));
-            let ports = pods.first().map(|first| first.ports.clone()).unwrap_or_default();
+            let redirects = pods.first().map(|first| first.ports.clone()).unwrap_or_default();
             let wanted = pods.iter().filter_map(|pod| pod.address).collect();
             let tasks = balance::arrange(known.get(&key).map_or(&[], |known| &known.tasks), &wanted);
-            let redirects = ports.into_iter().filter(|port| port.port != port.target).collect();
-            (key, Arc::new(VipBackends { tasks, redirects }))
+            (key, Arc::new(VipBackends { tasks, redirects, only_listed: true }))
         };
         with_address.map(vip).collect()
     }

@@ -14,7 +14,8 @@ use super::*;
 use crate::config::INFRA;
 use crate::dns::zone::ZoneKey;
 use crate::plan::names::{Sources, ZoneIndex};
-use crate::plan::vip::Vips;
+use crate::plan::vip::{Vips, sandbox_tables};
+use crate::spec::DnsPorts;
 
 const NET: NetworkId = NetworkId(1);
 
@@ -141,4 +142,13 @@ fn an_old_pod_keeps_the_labels_and_policies_of_its_template() {
     let (pods, vips) = whole(&view, &Vips::new());
     assert_eq!(vips[&(NET, IpAddr::from([10, 43, 0, 9]))].tasks, [IpAddr::from([10, 42, 1, 4])]);
     assert_eq!([2, 4].map(|task| pods.isolation(&view, TaskId(task)).unwrap().is_open()), [true, false]);
+}
+
+#[test]
+fn a_service_translates_only_the_ports_that_it_lists() {
+    let mut view = view(&[(2, true)], "a");
+    Arc::make_mut(&mut view.namespaces["shop"]).services[0].ports[0].target = TargetPort::Number(80);
+    let vips = whole(&view, &Vips::new()).1;
+    let tables = sandbox_tables(&vips, &[NET].into(), DnsPorts { udp: 1, tcp: 2 });
+    assert_eq!(tables[0].chains["listed-1"].rules.len(), crate::plan::balance::thresholds(1).len());
 }
