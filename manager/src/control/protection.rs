@@ -1,5 +1,6 @@
 //! Requests about backup targets, and about the protection of volumes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,7 +22,9 @@ use super::{Control, lookup, nodes};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::moves::request::MoveError;
-use crate::volumes::protection::{self, ProtectionError, backups, labels, recovery, restored, retirement, targets};
+use crate::volumes::protection::{
+    self, ProtectionError, backups, labels, last_backups, recovery, restored, retirement, targets,
+};
 
 /// The node of a new target may get its order a moment after the target is stored.
 const PROBES: u32 = 4;
@@ -40,7 +43,8 @@ impl Protect for Control {
         let probe = || self.parts.repositories.probe(&access);
         if matches!(target.place, Place::Bucket(_)) {
             probe().await.map_err(ControlError::FailedPrecondition)?;
-            return self.put_target(&target).await.map(|()| target.password);
+            self.put_target(&target).await?;
+            return self.forget_missing(&state, &target).await.map(|()| target.password);
         }
         self.put_target(&target).await?;
         let mut probed = Ok(());
@@ -48,7 +52,7 @@ impl Protect for Control {
             tokio::time::sleep(PROBE_PAUSE).await;
             probed = probe().await;
             if probed.is_ok() {
-                return Ok(target.password);
+                return self.forget_missing(&state, &target).await.map(|()| target.password);
             }
         }
         match before {
@@ -148,6 +152,24 @@ impl Control {
         })
         .await?;
         Ok(password)
+    }
+
+    /// Forgets the last backups that a target lacks after it was added again. Another place must show that it has them.
+    async fn forget_missing(&self, before: &State, target: &BackupTarget) -> Result<(), ControlError> {
+        let has_stayed =
+            targets::find(before, &target.name).is_ok_and(|known| targets::is_same_place(&known.place, &target.place));
+        let mut missing = BTreeSet::new();
+        for (repository, id) in last_backups::in_target(before, &target.name) {
+            let access = targets::access_to(before, target, &repository).map_err(to_control_error)?;
+            let listed = self.parts.repositories.list(&access, &id).await;
+            if !listed.map_or(has_stayed, |catalog| catalog.backups.iter().any(|backup| backup.id == id)) {
+                missing.insert(id);
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        self.change_latest_together(|state| Ok(last_backups::forget(state, &missing))).await
     }
 
     async fn put_target(&self, target: &BackupTarget) -> Result<(), ControlError> {

@@ -8,6 +8,7 @@ pub mod backups;
 pub mod failover;
 mod inheritance;
 pub mod labels;
+pub mod last_backups;
 pub mod last_round;
 pub mod leases;
 pub(super) mod orders;

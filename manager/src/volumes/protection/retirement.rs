@@ -76,7 +76,7 @@ fn follow(history: &mut BackupHistory, name: &str, retired: &str) -> bool {
     true
 }
 
-fn all_points(state: &State) -> impl Iterator<Item = (&Document, Points)> {
+pub(super) fn all_points(state: &State) -> impl Iterator<Item = (&Document, Points)> {
     state
         .documents()
         .named_with_prefix(Kind::Points.resource())

@@ -126,7 +126,7 @@ pub fn describe(
     Ok(BackupTarget { name: new.name.clone(), place, password })
 }
 
-pub(super) fn is_same_place(a: &Place, b: &Place) -> bool {
+pub fn is_same_place(a: &Place, b: &Place) -> bool {
     match (a, b) {
         (Place::Bucket(a), Place::Bucket(b)) => (&a.endpoint, &a.name, &a.prefix) == (&b.endpoint, &b.name, &b.prefix),
         (Place::Folder(a), Place::Folder(b)) => (a.node, &a.path) == (b.node, &b.path),

@@ -15,7 +15,7 @@ use skep_proto::model::transfer::{TransferReport, TransferStage, VolumeOrders, V
 use skep_proto::model::{Availability, Labels, NodeState, ServiceId, ServiceMode, ServiceSpec};
 
 use super::leases::Grants;
-use super::{ProtectionError, backups, labels, recovery, targets};
+use super::{ProtectionError, backups, labels, last_backups, recovery, targets};
 use crate::reconcile::Env;
 use crate::store::Change;
 use crate::volumes::moves::tests::world;
@@ -473,4 +473,20 @@ fn a_retired_target_keeps_its_password_and_gets_the_new_keys_of_its_bucket() {
     assert_eq!(world.view().cluster().unwrap().backup_targets, [new, old]);
     let history = record(&world).backups.unwrap();
     assert_eq!([history.last.unwrap().target, history.target], ["old", "far"]);
+}
+
+#[test]
+fn a_backup_that_its_target_lacks_no_longer_counts() {
+    let (mut world, _) = database("");
+    let mut record = world.record();
+    record.backups.get_or_insert_default().last =
+        Some(SavedBackup { id: "aa".into(), target: "far".into(), ..SavedBackup::default() });
+    world.apply(Change::update(&record));
+    let state = world.view();
+    assert_eq!(last_backups::in_target(&state, "far"), [("volumes/data".to_owned(), "aa".to_owned())]);
+    assert!(last_backups::in_target(&state, "near").is_empty());
+    assert!(last_backups::forget(&state, &["bb".to_owned()].into()).is_none());
+    world.propose(vec![last_backups::forget(&state, &["aa".to_owned()].into()).unwrap()]);
+    let history = world.record().backups.unwrap();
+    assert_eq!((history.last, history.target), (None, "far".to_owned()));
 }
