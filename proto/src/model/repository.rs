@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Labels, Timestamp};
+use crate::quantity::bytes;
 
 /// Text that `Debug` does not show.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -113,8 +114,59 @@ pub fn check_latest(chosen: Option<&Backup>, damaged: &[DamagedBackup], option: 
     })
 }
 
+/// The last backup from before the lineage of `chosen` began, if it is larger: the volume may have started empty
+/// in between.
+pub fn larger_before<'a>(all: &'a [Backup], chosen: &Backup) -> Option<&'a Backup> {
+    let mut earlier = all.iter().rev().skip_while(|other| other.id != chosen.id).skip(1);
+    earlier
+        .find(|other| other.lineage != chosen.lineage || other.lineage.is_empty())
+        .filter(|other| other.size > chosen.size)
+}
+
+/// Refuses to take the latest backup unasked if it seems to be of a volume that has started empty.
+///
+/// # Errors
+/// A text for the user, in which `option` is the way to name a backup.
+pub fn check_not_emptied(all: &[Backup], option: &str) -> Result<(), String> {
+    let Some(latest) = all.last() else { return Ok(()) };
+    let Some(earlier) = larger_before(all, latest) else { return Ok(()) };
+    // A backup by hand has no lineage, so it may be of the same volume, which has only shrunk.
+    let margin = if earlier.lineage.is_empty() || latest.lineage.is_empty() { latest.size } else { latest.size / 10 };
+    if earlier.size - latest.size <= margin {
+        return Ok(());
+    }
+    Err(format!(
+        "the volume may have started empty between backup {:.8} ({}) and the latest, {:.8} ({}): choose one with {option} ID",
+        earlier.id,
+        bytes(earlier.size),
+        latest.id,
+        bytes(latest.size)
+    ))
+}
+
 impl fmt::Debug for Confidential {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Confidential")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_backup_of_an_empty_successor_is_not_taken_unasked() {
+        let backup = |id: &str, lineage: &str, size| Backup {
+            id: id.into(),
+            lineage: lineage.into(),
+            size,
+            ..Backup::default()
+        };
+        for (lineage, size, is_taken) in
+            [("old", 1, true), ("new", 95, true), ("new", 60, false), ("", 60, true), ("", 1, false)]
+        {
+            let all = [backup("aa", "old", 100), backup("bb", lineage, size)];
+            assert_eq!(check_not_emptied(&all, "--from").is_ok(), is_taken, "{lineage} {size}");
+        }
     }
 }

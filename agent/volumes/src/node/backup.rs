@@ -15,7 +15,7 @@ use skep_proto::model::Labels;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, RepositoryAccess, SavedBackup, Verification};
 use skep_proto::model::protection::is_label;
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::repository::check_latest;
+use skep_proto::model::repository::{check_latest, check_not_emptied};
 use skep_proto::model::transfer::{MoveProgress, TransferReport, TransferStage};
 use tokio::time::Instant;
 
@@ -237,6 +237,7 @@ impl NodeCopies {
                 order.origin.volume, repository.target, order.name
             );
             check_latest(all.backups.last(), &all.damaged, &command).map_err(TransferError::Permanent)?;
+            check_not_emptied(&all.backups, &command).map_err(TransferError::Permanent)?;
             backup = all.backups.pop().ok_or_else(none)?.id;
         }
         let job = Job::Restore { backup, into };

@@ -168,15 +168,6 @@ pub fn lineage(all: &[Backup], backup: &Backup) -> String {
     firsts.position(|first| first.lineage == backup.lineage).map_or("-".into(), |at| (at + 1).to_string())
 }
 
-/// The last backup from before the lineage of `chosen` began, if it is larger: the volume may have started empty
-/// in between.
-pub fn larger_before<'a>(all: &'a [Backup], chosen: &Backup) -> Option<&'a Backup> {
-    let mut earlier = all.iter().rev().skip_while(|other| other.id != chosen.id).skip(1);
-    earlier
-        .find(|other| other.lineage != chosen.lineage || other.lineage.is_empty())
-        .filter(|other| other.size > chosen.size)
-}
-
 /// The backup to restore. A damaged one is never passed over unless `id` names another, which `option` does.
 pub fn choose_intact<'a>(
     backups: &'a [Backup],

@@ -3,6 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use skep_proto::model::recovery::{Origin, RecoveryRequest, SnapshotList};
+use skep_proto::model::repository::larger_before;
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::text::printable;
 
@@ -130,7 +131,9 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
         backup::choose_intact(&list.backups, &list.damaged, args.from.as_deref(), args.at.as_deref(), "--from")?;
     let found =
         found.with_context(|| format!("{} has no such backup: see `skep volume backup ls {volume}`", list.target))?;
-    if let Some(other) = backup::larger_before(&list.backups, found).filter(|_| args.from.is_none()) {
+    if args.from.is_none()
+        && let Some(other) = larger_before(&list.backups, found)
+    {
         let (id, sizes) = (backup::short(&other.id), [other.size, found.size].map(skep_proto::quantity::bytes));
         eprintln!(
             "The earlier backup {id} of {} has {}, and this one {}. If the volume has started empty since, add --from {id}.",
