@@ -81,6 +81,9 @@ pub struct SavedBackup {
     /// Bytes of its files, and those that it added to the repository.
     pub size: u64,
     pub added: u64,
+    /// Why a dump may be missing or incomplete; empty otherwise. Earlier releases drop it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub warning: String,
 }
 
 /// A backup or a verification in progress. Volumes that are saved at the same moment have the same one.
@@ -332,7 +335,7 @@ impl RepositoryAccess {
 impl SavedBackup {
     pub fn of(backup: Backup, target: &str) -> Self {
         let Backup { id, sequence, at, size, added, .. } = backup;
-        Self { id, sequence, target: target.to_owned(), at, size, added }
+        Self { id, sequence, target: target.to_owned(), at, size, added, warning: String::new() }
     }
 }
 

@@ -17,10 +17,11 @@ use skep_proto::model::protection::is_label;
 use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::repository::{check_latest, check_not_emptied};
 use skep_proto::model::transfer::{MoveProgress, TransferReport, TransferStage};
+use skep_proto::text::clip;
 use tokio::time::Instant;
 
 use super::copies::NodeCopies;
-use super::hooks::{After, Hooked};
+use super::hooks::{After, Hooked, skipped_dump};
 use super::mirrors::{self, Source};
 use super::repository::{JobError, fixed};
 use super::store::{blocking, is_in_use, permanent};
@@ -59,13 +60,17 @@ impl NodeCopies {
             mirrors.push(self.mirrors.lock(volume.name.clone()).await);
         }
         let mirrors = Arc::new(mirrors);
-        let results = match order.verification {
+        let mut warnings = Vec::new();
+        let mut results = match order.verification {
             Some(verification) => self.verify(order, verification).await,
             None => self
-                .save_all(order, barrier, Arc::clone(&mirrors))
+                .save_all(order, barrier, Arc::clone(&mirrors), &mut warnings)
                 .await
                 .unwrap_or_else(|why| vec![(None, Err(why)); order.volumes.len()]),
         };
+        for backup in results.iter_mut().filter_map(|(backup, _)| backup.as_mut()) {
+            clip(&warnings.join("; ")).clone_into(&mut backup.warning);
+        }
         let report = |(volume, (backup, result)): (&OrderedBackup, (_, Result<(), String>))| {
             let done = TransferReport::new(&volume.name, order.sequence, TransferStage::Done);
             TransferReport {
@@ -98,6 +103,7 @@ impl NodeCopies {
         order: &BackupOrder,
         barrier: Barrier,
         held: Arc<impl Send + Sync + 'static>,
+        warnings: &mut Vec<String>,
     ) -> Result<Vec<Saved>, String> {
         let runner = &self.volumes.runner;
         let sources =
@@ -116,11 +122,14 @@ impl NodeCopies {
         {
             match self.save(volume, save.clone()).await {
                 Err(JobError::Job(error)) if error.is_changed() => {}
-                saved => return Ok(vec![saved.unwrap_or_else(failed)]),
+                saved => {
+                    warnings.extend(order.hooks.iter().filter_map(skipped_dump));
+                    return Ok(vec![saved.unwrap_or_else(failed)]);
+                }
             }
         }
         let mut after = After::default();
-        let mut dumps = self.run_hooks(order, &mut after).await?;
+        let mut dumps = self.run_hooks(order, &mut after, warnings).await?;
         let (runner, limit, cancel) = (runner.clone(), order.capture.max_pause, Cancel::default());
         let progress = Arc::clone(&cancel.0);
         let capture = blocking(move || {
@@ -154,10 +163,14 @@ impl NodeCopies {
         &self,
         order: &BackupOrder,
         after: &mut After,
+        warnings: &mut Vec<String>,
     ) -> Result<BTreeMap<String, tempfile::TempPath>, String> {
         let (runner, mut dumps) = (&self.volumes.runner, BTreeMap::new());
         for hooks in &order.hooks {
-            let Some(hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, &order.volumes)? else { continue };
+            let Some(hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, &order.volumes)? else {
+                warnings.extend(skipped_dump(hooks));
+                continue;
+            };
             after.0.push(hooked.clone());
             hooked.before().await?;
             if !hooks.dump.is_empty() {

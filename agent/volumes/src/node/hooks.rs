@@ -149,6 +149,11 @@ impl Hooked {
     }
 }
 
+/// The warning for a service that does not run. Data at rest needs none of the other commands.
+pub fn skipped_dump(hooks: &Hooks) -> Option<String> {
+    (!hooks.dump.is_empty()).then(|| format!("{} made no dump, because it was not running on this data", hooks.service))
+}
+
 /// Without `pipefail`, `pg_dump | gzip` succeeds when the dump fails. Debian's `sh` lacks it, but its bash has it.
 fn in_shell(command: &str) -> Vec<String> {
     const STRICT: &str = r#"for shell in /bin/sh bash; do

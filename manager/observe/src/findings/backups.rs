@@ -61,7 +61,7 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let verify = Advice::command("Verify all backups again", format!("skep volume backup verify {volume}"));
     let damaged =
         source.damaged(verify).map(|finding| Finding { topic: volume_topic(record.name(), "damage"), ..finding });
-    missed.into_iter().chain(damaged).collect()
+    missed.into_iter().chain(damaged).chain(source.incomplete(volume_topic(record.name(), "dump"))).collect()
 }
 
 pub fn of_stack(overview: &Overview, exposure: &Exposure) -> Vec<Finding> {
@@ -78,7 +78,7 @@ pub fn of_stack(overview: &Overview, exposure: &Exposure) -> Vec<Finding> {
         source.missed(overview.now).map(|finding| Finding { topic: format!("stack-{stack}:backup"), ..finding });
     let damaged =
         source.damaged(source.check()).map(|finding| Finding { topic: format!("stack-{stack}:damage"), ..finding });
-    missed.into_iter().chain(damaged).collect()
+    missed.into_iter().chain(damaged).chain(source.incomplete(format!("stack-{stack}:dump"))).collect()
 }
 
 pub fn of_state(overview: &Overview) -> Vec<Finding> {
@@ -145,6 +145,19 @@ impl Source<'_> {
             ],
             since: self.history.verified_at,
             ..Finding::new(Code::BackupVerificationFailed, self.object.clone())
+        })
+    }
+
+    /// Without a schedule, the operator has seen the warning, or the volume's stack has the finding.
+    fn incomplete(&self, topic: String) -> Option<Finding> {
+        let last = self.history.last.as_ref()?;
+        (!last.warning.is_empty() && !self.schedule.is_empty()).then(|| Finding {
+            outcome: Outcome::Warning,
+            topic,
+            problem: format!("The last backup of {} has its files, but {}", self.name, last.warning),
+            advice: vec![Advice::command("Correct that, and make a backup", &self.save)],
+            since: last.at,
+            ..Finding::new(Code::BackupIncomplete, self.object.clone())
         })
     }
 

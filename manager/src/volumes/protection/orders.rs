@@ -116,10 +116,23 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
         sequence: run.sequence,
         volumes: records.iter().filter(|record| record.owner == node).map(volume).collect::<Option<_>>()?,
         verification: run.verification,
-        hooks: run.hooks.clone(),
+        hooks: run
+            .hooks
+            .iter()
+            .filter(|hooks| run.moment.is_none() || !runs_only_elsewhere(state, &hooks.service, node))
+            .cloned()
+            .collect(),
         moment: run.moment,
         capture: captures.min_by_key(|capture| (capture.is_live, capture.max_pause))?,
     })
+}
+
+/// The node gets no hooks of such a service, since it would report them as skipped.
+pub(super) fn runs_only_elsewhere(state: &State, service: &str, node: NodeId) -> bool {
+    let service = state.services().named(service).and_then(|service| state.services().reference(service.id));
+    let rows = service.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
+    let nodes = Vec::from_iter(rows.filter(|row| row.occupies_node()).map(|row| row.node));
+    !nodes.is_empty() && !nodes.contains(&state.nodes().reference(node))
 }
 
 fn restore_order(state: &State, record: &ClusterVolume, node: NodeId) -> Option<RestoreOrder> {

@@ -490,3 +490,11 @@ fn a_backup_that_its_target_lacks_no_longer_counts() {
     let history = world.record().backups.unwrap();
     assert_eq!((history.last, history.target), (None, "far".to_owned()));
 }
+
+#[test]
+fn hooks_are_withheld_only_for_a_service_that_runs_elsewhere() {
+    let (world, _) = database("");
+    for (service, node, is_withheld) in [("db", "n1", false), ("db", "n2", true), ("gone", "n2", false)] {
+        assert_eq!(super::orders::runs_only_elsewhere(&world.view(), service, world.named(node)), is_withheld);
+    }
+}

@@ -43,7 +43,7 @@ impl Run {
         }
         let run = plan(&mut point, &*state, &policy, &access.target);
         let mut summary = Summary { stack: stack.to_owned(), revision: point.revision, ..Summary::default() };
-        let (at, sources) = self.save_parts(&run, &mut point, &mut summary).await?;
+        let (at, sources, warnings) = self.save_parts(&run, &mut point, &mut summary).await?;
         let is_between =
             |apply: &Apply| apply.document.meta.version.0 > state.index() && apply.document.meta.created_at <= at;
         if Apply::all(&*self.control.state(), stack).iter().any(is_between) {
@@ -75,8 +75,12 @@ impl Run {
             .store(&access, Content::Secret(point.encode()), backup, Retention::default())
             .await
             .map_err(failed)?;
-        let saved =
-            SavedBackup { size: summary.size, added: summary.added, ..SavedBackup::of(backup.clone(), &access.target) };
+        let saved = SavedBackup {
+            size: summary.size,
+            added: summary.added,
+            warning: clip(&warnings.join("; ")).to_owned(),
+            ..SavedBackup::of(backup.clone(), &access.target)
+        };
         all.push(backup);
         self.update(|points| {
             points.history.conclude(Some(saved.clone()), None, !is_scheduled, self.now());
@@ -93,7 +97,8 @@ impl Run {
                     .for_each(|old| super::garbage::add_point(points, &access.target, old));
             }
             points.job.iter_mut().for_each(|job| {
-                job.notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")))
+                job.notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")));
+                job.notes.extend_from_slice(&warnings);
             });
         })
         .await?;
@@ -125,15 +130,15 @@ impl Run {
         .await
     }
 
-    /// Returns their moment, and their lineages. They count as garbage until the point names them.
+    /// Returns their moment, lineages and warnings. They count as garbage until the point names them.
     async fn save_parts(
         &self,
         run: &PointRun,
         point: &mut Point,
         summary: &mut Summary,
-    ) -> Result<(Timestamp, BTreeSet<String>), StackError> {
+    ) -> Result<(Timestamp, BTreeSet<String>, Vec<String>), StackError> {
         if point.parts.is_empty() {
-            return Ok((self.now(), BTreeSet::new()));
+            return Ok((self.now(), BTreeSet::new(), Vec::new()));
         }
         let sequence = self.work()?.save_parts(run).await?;
         let is_saving =
@@ -141,6 +146,7 @@ impl Run {
         let records =
             self.wait_for(|state| Some(state.volumes()).filter(|records| !records.iter().any(is_saving))).await?;
         let (mut at, mut sources, mut failure) = (Timestamp(0), BTreeSet::new(), None);
+        let mut warnings = Vec::new();
         for part in &mut point.parts {
             let record = records.iter().find(|record| record.name() == part.record);
             let history = record.and_then(|record| record.backups.clone()).unwrap_or_default();
@@ -154,6 +160,9 @@ impl Run {
                 (at.max(saved.at), summary.size + saved.size, summary.added + saved.added);
             summary.parts.insert(repository_of(&part.record), saved.id.clone());
             sources.insert(history.lineage);
+            if !saved.warning.is_empty() && !warnings.contains(&saved.warning) {
+                warnings.push(saved.warning);
+            }
             (part.backup, part.settings) = (saved.id, record.map(|record| record.settings.clone()).unwrap_or_default());
         }
         self.update(|points| {
@@ -171,7 +180,7 @@ impl Run {
             part.is_file =
                 all.iter().any(|backup| backup.id == part.backup && Found::of(&backup.labels) == Found::File);
         }
-        Ok((at, sources))
+        Ok((at, sources, warnings))
     }
 
     /// Gives the managers' state the stack's schedule, unless somebody has decided on it.

@@ -201,6 +201,8 @@ codes! {
         BackupFailed(Volume, Stack, ManagerState): "failed; warning for one that you asked for",
         /// No backup has succeeded for the longest interval of the schedule and two hours.
         BackupOverdue(Volume, Stack, ManagerState): "failed",
+        /// The last backup has the files, but its dump is missing or may be incomplete.
+        BackupIncomplete(Volume, Stack): "warning",
         /// The backups are damaged, or the target was away when they were verified.
         BackupVerificationFailed(Volume, Stack, ManagerState): "failed",
         /// The last restore of a stack has failed within the past hour.

@@ -26,7 +26,7 @@ record!(BackupTarget { name, place, password });
 record!(NodeFolder { node, hostname, path });
 record!(StateBackups { target, schedule, keep, history });
 record!(BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target });
-record!(SavedBackup { id, sequence, target, at, size, added });
+record!(SavedBackup { id, sequence, target, at, size, added, warning });
 record!(BackupRun { sequence, target, requested, verification, hooks, moment, stack, live });
 record!(Verification { part, parts });
 record!(RepositoryAccess { target, place, node_index, path, key });

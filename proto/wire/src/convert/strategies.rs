@@ -315,7 +315,7 @@ structs! {
     NodeFolder { node, hostname, path }
     StateBackups { target, schedule, keep, history }
     BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target }
-    SavedBackup { id, sequence, target, at, size, added }
+    SavedBackup { id, sequence, target, at, size, added, warning }
     BackupRun { sequence, target, requested, verification, hooks, moment, stack, live }
     Verification { part, parts }
     RepositoryAccess { target, place, node_index, path, key }

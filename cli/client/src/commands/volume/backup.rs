@@ -100,6 +100,9 @@ pub async fn run(args: BackupArgs, client: &Client) -> anyhow::Result<()> {
                 bail!("the backup of {volume} has failed: {}", printable(&error))
             };
             eprintln!("Saved {} to {}, which has grown by {}.", bytes(last.size), last.target, bytes(last.added));
+            if !last.warning.is_empty() {
+                eprintln!("warning: {}", printable(&last.warning));
+            }
             println!("{}", short(&last.id));
             Ok(())
         }

@@ -99,3 +99,10 @@ fn the_longest_interval_spans_nights_weekends_and_short_months() {
         assert_eq!(interval, Some(Duration::from_secs(60 * minutes)), "{schedule}");
     }
 }
+
+#[test]
+fn a_backup_without_its_dump_is_a_warning() {
+    let overview = cluster(1, |history| history.last.as_mut().unwrap().warning = "db made no dump".into());
+    let problem = "The last backup of the volume data has its files, but db made no dump";
+    assert_eq!(problems(&overview), [(Outcome::Warning, problem.into())]);
+}
