@@ -171,6 +171,7 @@ impl NodeCopies {
                 warnings.extend(skipped_dump(hooks));
                 continue;
             };
+            warnings.extend(hooked.unchecked_pipeline().await);
             after.0.push(hooked.clone());
             hooked.before().await?;
             if !hooks.dump.is_empty() {

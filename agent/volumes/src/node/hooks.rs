@@ -18,6 +18,8 @@ use tokio::io::AsyncWriteExt;
 const SERVICE_NAME_LABEL: &str = "com.docker.swarm.service.name";
 /// Bytes of a command's last output that the log shows.
 const SHOWN: usize = 300;
+/// Prints only in a shell that ignores a failure within a pipeline.
+const PIPEFAIL_PROBE: &str = "if (exit 1) | :; then echo unnoticed; fi";
 
 /// The hooks of a service, with the container in which they run.
 #[derive(Clone)]
@@ -80,10 +82,28 @@ impl Hooked {
         self.run(DUMP_LABEL, &self.hooks.dump, Some(file)).await
     }
 
+    /// The warning for a pipeline whose failure no shell of the container would report.
+    pub async fn unchecked_pipeline(&self) -> Option<String> {
+        let commands = [(DUMP_LABEL, &self.hooks.dump), (BEFORE_BACKUP_LABEL, &self.hooks.before)];
+        let (label, _) = commands.into_iter().find(|(_, command)| has_pipeline(command))?;
+        let said = self.output(label, PIPEFAIL_PROBE, None).await.ok()?;
+        String::from_utf8_lossy(&said).contains("unnoticed").then(|| {
+            format!(
+                "the pipeline in {label} of {} may have failed unnoticed: its container needs bash, or a sh with pipefail",
+                self.hooks.service
+            )
+        })
+    }
+
     async fn run(&self, label: &str, command: &str, file: Option<tokio::fs::File>) -> Result<(), String> {
         if command.is_empty() {
             return Ok(());
         }
+        self.output(label, command, file).await.map(drop)
+    }
+
+    /// Returns the end of the output that does not go to `file`.
+    async fn output(&self, label: &str, command: &str, file: Option<tokio::fs::File>) -> Result<Vec<u8>, String> {
         let ran = async {
             let command = in_shell(command);
             let config = ExecConfig { command, attach_stdout: true, attach_stderr: true, ..ExecConfig::default() };
@@ -95,7 +115,7 @@ impl Hooked {
             }
             let said = said?;
             match self.engine.exec(&id).await.map_err(|error| chain(&error))?.exit_code {
-                Some(0) => Ok(()),
+                Some(0) => Ok(said),
                 code => {
                     // It may repeat a password of the command, and viewers see the error.
                     let output = String::from_utf8_lossy(&said);
@@ -152,6 +172,10 @@ impl Hooked {
 /// The warning for a service that does not run. Data at rest needs none of the other commands.
 pub fn skipped_dump(hooks: &Hooks) -> Option<String> {
     (!hooks.dump.is_empty()).then(|| format!("{} made no dump, because it was not running on this data", hooks.service))
+}
+
+fn has_pipeline(command: &str) -> bool {
+    command.replace("||", "").contains('|')
 }
 
 /// Without `pipefail`, `pg_dump | gzip` succeeds when the dump fails. Debian's `sh` lacks it, but its bash has it.
@@ -212,5 +236,13 @@ mod tests {
             let status = std::process::Command::new(&words[0]).args(&words[1..]).status().unwrap();
             assert_eq!(status.success(), succeeds, "{command}");
         }
+    }
+
+    #[test]
+    fn a_pipeline_without_pipefail_is_detected() {
+        assert_eq!(["dump | gzip", "dump || true"].map(has_pipeline), [true, false]);
+        let said = |args: &[String]| std::process::Command::new("/bin/sh").args(args).output().unwrap().stdout;
+        assert_eq!(said(&["-c".into(), PIPEFAIL_PROBE.into()]), b"unnoticed\n");
+        assert!(said(&in_shell(PIPEFAIL_PROBE)[1..]).is_empty());
     }
 }
