@@ -103,13 +103,17 @@ impl NodeServices {
         let engine = Arc::new(engine.await.context("opening the engine")?);
         engine.recover().await;
         let peers = Arc::new(Peers { managers: Arc::clone(&managers), network: Arc::clone(&network) });
+        let pending_hooks = config.root.join("state").join("after-backup");
+        let copies = NodeCopies::new(NodeVolumes::new(runner.clone(), peers), engine.clone(), pending_hooks);
+        let recovering = copies.clone();
+        skep_io::task::spawn(async move { recovering.finish_interrupted_backups().await });
         Ok(Self {
             config: config.clone(),
             has_docker_socket: crate::api::tasks::has_docker_socket(config),
             images,
             containers,
             volumes,
-            copies: NodeCopies::new(NodeVolumes::new(runner.clone(), peers), engine.clone()),
+            copies,
             runner,
             network,
             managers,

@@ -167,11 +167,13 @@ impl NodeCopies {
     ) -> Result<BTreeMap<String, tempfile::TempPath>, String> {
         let (runner, mut dumps) = (&self.volumes.runner, BTreeMap::new());
         for hooks in &order.hooks {
-            let Some(hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, &order.volumes)? else {
+            let Some(mut hooked) = Hooked::find(Arc::clone(&self.engine), runner, hooks, &order.volumes)? else {
                 warnings.extend(skipped_dump(hooks));
                 continue;
             };
             warnings.extend(hooked.unchecked_pipeline().await);
+            self.finish_interrupted_backups().await;
+            hooked.store_after(self.pending_hooks.clone()).await;
             after.0.push(hooked.clone());
             hooked.before().await?;
             if !hooks.dump.is_empty() {

@@ -1,6 +1,7 @@
 //! This node's standbys, leases and backups, as the agent works on them.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use skep_wire::peers::transfers_client::TransfersClient;
 
 use super::folders::Folders;
 use super::follow::{self, NodeFollower};
+use super::hooks::run_pending;
 use super::repository::Workers;
 use super::rounds::Rounds;
 use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, lock, permanent};
@@ -43,13 +45,35 @@ pub struct NodeCopies {
     /// By the standby's epoch.
     offers: Arc<Mutex<BTreeMap<u64, Weak<Rounds>>>>,
     grants: Arc<StandbyGrants>,
+    /// The folder with the commands that are due after backups.
+    pub(super) pending_hooks: PathBuf,
+    /// Set once those of an earlier daemon have run.
+    recovered: Arc<tokio::sync::OnceCell<()>>,
 }
 
 impl NodeCopies {
-    pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>) -> Self {
+    pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>, pending_hooks: PathBuf) -> Self {
         let workers = Workers { peers: volumes.peers.clone() };
-        let (folders, targets, mirrors, standbys, leasing, offers, grants) = Default::default();
-        Self { volumes, workers, engine, folders, targets, mirrors, standbys, leasing, offers, grants }
+        let (folders, targets, mirrors, standbys, leasing, offers, grants, recovered) = Default::default();
+        Self {
+            volumes,
+            workers,
+            engine,
+            folders,
+            targets,
+            mirrors,
+            standbys,
+            leasing,
+            offers,
+            grants,
+            pending_hooks,
+            recovered,
+        }
+    }
+
+    /// Runs the commands after the backups that an earlier daemon did not finish. Further calls only wait for that.
+    pub async fn finish_interrupted_backups(&self) {
+        self.recovered.get_or_init(|| run_pending(Arc::clone(&self.engine), self.pending_hooks.clone())).await;
     }
 
     pub(super) fn offered_rounds(&self, first: &str, epoch: u64, to: NodeId) -> Option<Arc<Rounds>> {

@@ -1,6 +1,6 @@
 //! Runs the commands of a service around a backup, in its container.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::StreamExt;
@@ -13,6 +13,9 @@ use skep_proto::model::engine::{Container, ExecConfig, OutputStream};
 use skep_proto::model::protection::Hooks;
 use skep_runner::{Runner, is_live};
 use tokio::io::AsyncWriteExt;
+
+use super::pending_hooks::PendingHook;
+use super::store::{blocking, permanent};
 
 /// Docker's label of a task's container.
 const SERVICE_NAME_LABEL: &str = "com.docker.swarm.service.name";
@@ -29,6 +32,8 @@ pub struct Hooked {
     pub hooks: Hooks,
     /// The first volume of the run that the service uses. Its backup gets the dump.
     pub volume: String,
+    /// The file of its [`PendingHook`].
+    pending: Option<PathBuf>,
 }
 
 /// Runs the commands after a backup, also if the backup is cancelled.
@@ -68,7 +73,30 @@ impl Hooked {
             container: container.config.id.to_string(),
             hooks: hooks.clone(),
             volume: volume.clone(),
+            pending: None,
         }))
+    }
+
+    /// Stores the command after the backup in `folder`. A full disk must not prevent the backup.
+    pub async fn store_after(&mut self, folder: PathBuf) {
+        let Hooks { service, after: command, timeout, .. } = self.hooks.clone();
+        if command.is_empty() {
+            return;
+        }
+        let hook = PendingHook { container: self.container.clone(), service, command, timeout };
+        match blocking(move || hook.store(&folder).map_err(permanent)).await {
+            Ok(path) => self.pending = Some(path),
+            Err(error) => tracing::warn!(%error, "cannot store the command after a backup"),
+        }
+    }
+
+    async fn after(&self) -> Result<(), String> {
+        let result = self.run(AFTER_BACKUP_LABEL, &self.hooks.after, None).await;
+        if let Some(path) = &self.pending {
+            // Another backup of the same container may have removed it.
+            _ = tokio::fs::remove_file(path).await;
+        }
+        result
     }
 
     pub async fn before(&self) -> Result<(), String> {
@@ -169,6 +197,20 @@ impl Hooked {
     }
 }
 
+/// Runs the commands that an earlier daemon has left in `folder`.
+pub async fn run_pending(engine: Arc<dyn Engine>, folder: PathBuf) {
+    let all = blocking(move || Ok(PendingHook::load_all(&folder))).await.unwrap_or_default();
+    for (PendingHook { container, service, command: after, timeout }, path) in all {
+        let hooks =
+            Hooks { service, container: String::new(), before: String::new(), dump: String::new(), after, timeout };
+        let hooked =
+            Hooked { engine: Arc::clone(&engine), container, hooks, volume: String::new(), pending: Some(path) };
+        if let Err(error) = hooked.after().await {
+            tracing::warn!(error, "the command after an interrupted backup failed");
+        }
+    }
+}
+
 /// The warning for a service that does not run. Data at rest needs none of the other commands.
 pub fn skipped_dump(hooks: &Hooks) -> Option<String> {
     (!hooks.dump.is_empty()).then(|| format!("{} made no dump, because it was not running on this data", hooks.service))
@@ -203,7 +245,7 @@ impl After {
     pub async fn run(&mut self) -> Result<(), String> {
         let mut result = Ok(());
         while let Some(hooked) = self.0.pop() {
-            result = result.and(hooked.run(AFTER_BACKUP_LABEL, &hooked.hooks.after, None).await);
+            result = result.and(hooked.after().await);
         }
         result
     }
@@ -217,7 +259,7 @@ impl Drop for After {
         let hooks = std::mem::take(&mut self.0);
         skep_io::task::spawn(async move {
             for hooked in hooks {
-                if let Err(error) = hooked.run(AFTER_BACKUP_LABEL, &hooked.hooks.after, None).await {
+                if let Err(error) = hooked.after().await {
                     tracing::warn!(error, "the command after a cancelled backup failed");
                 }
             }

@@ -9,6 +9,7 @@ mod hooks;
 pub mod lease;
 mod mirrors;
 mod paths;
+mod pending_hooks;
 mod pipe;
 pub mod repository;
 mod rounds;
