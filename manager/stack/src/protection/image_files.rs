@@ -76,11 +76,15 @@ impl Run {
         let save = async {
             let state = self.control.state();
             for image in crate::kept_images::of_stack(&point.wanted) {
-                if !images::can_copy(&image) {
+                if skep_proto::reference::is_builtin(&image) {
                     continue;
                 }
                 let holders = images::holders(backend, &*state, &image).await?;
                 if !images::is_local(&image, &holders, &state.local_images()?.images) {
+                    continue;
+                }
+                if !images::can_copy(&image) {
+                    point.omitted.push(format!("the image {image}, which is from no registry and has no digest,"));
                     continue;
                 }
                 // The data is worth a backup also without it.
