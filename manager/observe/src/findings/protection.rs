@@ -16,7 +16,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         true => [target(overview, record), lease(overview, record), failover(record)],
         false => [target(overview, record), None, None],
     };
-    let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten();
+    let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten().chain(diverged(overview));
     paused(overview).into_iter().chain(unrecorded(overview)).chain(templated(overview)).chain(of_records).collect()
 }
 
@@ -113,6 +113,29 @@ fn failover(record: &ClusterVolume) -> Option<Finding> {
     })
 }
 
+/// Takeovers that restored managers have not adopted. A move or a recovery of their own ends with a later epoch.
+fn diverged(overview: &Overview) -> impl Iterator<Item = Finding> {
+    let taken =
+        overview.nodes.iter().flat_map(|node| node.node.description.volume_epochs.iter().map(move |one| (node, one)));
+    taken.filter_map(|(node, (name, epoch))| {
+        let record = overview.volume(name).filter(|record| record.owner != node.node.id && !record.is_busy())?;
+        let is_later = *epoch >= record.epoch && *epoch > record.meta.created_at.0;
+        let (owner, other) = (record.owner_name.as_str(), node.name());
+        let choose = |host: &str| format!("skep volume use {} {}", quote(name), quote(host));
+        (is_later && node.node.description.has_volume(name)).then(|| Finding {
+            outcome: Outcome::Failed,
+            problem: format!("Tasks use the volume {name} on {owner}, but {other} had taken it over"),
+            cause: "The managers were restored from an earlier backup. Each copy may have writes of its own.".into(),
+            advice: vec![
+                Advice::command("Stop its services, and take the other copy", choose(other)),
+                Advice::command("Or keep the present one", choose(owner)),
+            ],
+            since: record.meta.updated_at,
+            ..about_volume(Code::VolumeDiverged, name, &format!("diverged-{}", node.node.id))
+        })
+    })
+}
+
 /// Volumes with labels whose name depends on the node or the task. They get no record.
 fn templated(overview: &Overview) -> impl Iterator<Item = Finding> {
     let mounts = overview.services.iter().flat_map(|one| one.service.spec.mounts().map(move |mount| (one, mount)));
@@ -196,5 +219,20 @@ mod tests {
         });
         assert_eq!(failed_over, ["The volume data has failed over from w1, and may lack its last writes"]);
         assert!(problems(&[], |record, _| record.is_leased = true)[0].contains("cannot fail over"));
+    }
+
+    #[test]
+    fn a_takeover_that_the_managers_do_not_know_is_a_finding() {
+        let with = |epoch: u64| {
+            problems(&[], |record, overview| {
+                record.epoch = 5;
+                let other = overview.nodes.iter_mut().find(|node| node.name() == "w1").unwrap();
+                let description = &mut Arc::make_mut(&mut other.node).description;
+                description.volumes.push("data".into());
+                description.volume_epochs.insert("data".into(), epoch);
+            })
+        };
+        assert_eq!(with(4), [""; 0]);
+        assert_eq!(with(6), ["Tasks use the volume data on m1, but w1 had taken it over"]);
     }
 }

@@ -174,6 +174,9 @@ codes! {
         VolumeNameAmbiguous(Volume): "failed",
         /// A volume that is to have standbys is on a node that was removed from the cluster.
         VolumeNodeRemoved(Volume): "failed; warning during a failover or restore",
+        /// Another node took a volume over after the backup from which the managers were restored, and tasks use the
+        /// older copy.
+        VolumeDiverged(Volume): "failed",
         /// A failover or a restore has failed.
         VolumeRecoveryFailed(Volume): "failed; warning if the volume is still on its node",
         /// A volume has failed over automatically, and may lack its last writes. It stays until it is acknowledged.
