@@ -107,9 +107,29 @@ pub async fn run(state: &[u8], target: Target) -> anyhow::Result<String> {
     SavedMembership::new(any, advertise, advertise.ip(), Some(raft_id), vec![advertise]).save(&root)?;
     let names: Vec<String> = dropped.iter().map(|(node, name)| format!("{name} ({node})")).collect();
     Ok(format!(
-        "Restored cluster {} with node {} as its only manager.{locked}\nFormer managers, which have to leave with --force and join again: {}.",
+        "Restored cluster {} with node {} as its only manager.{locked}\nFormer managers, which have to leave with --force and join again: {}.{}",
         identity.cluster,
         identity.node,
-        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") },
+        order_of_starts(names.len())
     ))
+}
+
+fn order_of_starts(former_managers: usize) -> String {
+    let managers = if former_managers > 1 {
+        "\nStart no two of them before that: they would continue as the old cluster."
+    } else {
+        ""
+    };
+    format!("{managers}\nIf a volume has failed over since the backup, start its new node before its former one.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_former_managers_must_not_start_together() {
+        assert_eq!([1, 2].map(|former| order_of_starts(former).contains("Start no two")), [false, true]);
+    }
 }
