@@ -17,6 +17,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         false => [target(overview, record), None, None],
     };
     let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten().chain(diverged(overview));
+    let of_records = of_records.chain(overview.volumes.iter().filter_map(|record| apart(overview, record)));
     paused(overview).into_iter().chain(unrecorded(overview)).chain(templated(overview)).chain(of_records).collect()
 }
 
@@ -60,6 +61,34 @@ fn target(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     let outcome = if code == Code::BackupOnSameNode { Outcome::Warning } else { Outcome::Failed };
     let advice = vec![Advice::command("Add a target", "skep backup-target add"), Advice::command("Name a target", set)];
     Some(Finding { outcome, problem, advice, since: history.scheduled_since, ..about_volume(code, name, "target") })
+}
+
+/// The first volume by name has the finding. Another schedule, or `live`, is a decision against a common moment.
+fn apart(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let (last, own, name) = (record.backups.as_ref()?.last.as_ref()?, record.protection(), record.name());
+    if own.schedule.is_empty() || own.capture.is_live {
+        return None;
+    }
+    let mut siblings = overview
+        .volumes
+        .iter()
+        .filter(|other| other.name() > name && other.users.iter().any(|user| record.users.contains(user)));
+    let other = siblings.find(|other| {
+        let Protection { schedule, target, capture, .. } = other.protection();
+        let saved = other.backups.as_ref().and_then(|history| history.last.as_ref());
+        schedule == own.schedule
+            && target != own.target
+            && !capture.is_live
+            && saved.is_some_and(|saved| saved.sequence != last.sequence)
+    })?;
+    Some(Finding {
+        outcome: Outcome::Warning,
+        problem: format!("The volumes {name} and {} of one task are saved at different moments", other.name()),
+        cause: format!("Their labels {BACKUP_TARGET_LABEL} differ."),
+        advice: vec![Advice::text("If their data must match, name the same target; otherwise use two schedules")],
+        since: last.at,
+        ..about_volume(Code::BackupsApart, name, "apart")
+    })
 }
 
 /// A lease comes from the leader, or from all standbys.
@@ -186,7 +215,8 @@ mod tests {
     use std::sync::Arc;
 
     use skep_proto::model::Timestamp;
-    use skep_proto::model::backup::BackupHistory;
+    use skep_proto::model::backup::{BackupHistory, SavedBackup};
+    use skep_proto::model::volume::VolumeUser;
 
     use super::*;
     use crate::overview::testing::{Observed, World, volume};
@@ -234,5 +264,21 @@ mod tests {
         };
         assert_eq!(with(4), [""; 0]);
         assert_eq!(with(6), ["Tasks use the volume data on m1, but w1 had taken it over"]);
+    }
+
+    #[test]
+    fn two_targets_split_the_backup_of_one_task() {
+        let world = World::new(&["m1"]);
+        let saved = |name: &str, schedule: &str, target: &str, sequence: u64| {
+            let mut record = volume(name, &world.nodes[0], &[("skep.backup", schedule), (BACKUP_TARGET_LABEL, target)]);
+            record.users.push(VolumeUser { service: "db".into(), slot: 1 });
+            record.backups.get_or_insert_default().last = Some(SavedBackup { sequence, ..SavedBackup::default() });
+            Arc::new(record)
+        };
+        for (schedule, target, findings) in [("@daily", "far", 0), ("@hourly", "near", 0), ("@daily", "near", 1)] {
+            let mut overview = world.overview();
+            overview.volumes = vec![saved("data", "@daily", "far", 1), saved("log", schedule, target, 2)];
+            assert_eq!(find(&overview).len(), findings, "{schedule} {target}");
+        }
     }
 }

@@ -212,6 +212,8 @@ codes! {
         StackRestoreFailed(Stack): "warning",
         /// A volume has a schedule, but no target that exists.
         BackupTargetMissing(Volume): "failed",
+        /// Volumes of one task have the same schedule, but are saved at different moments because their targets differ.
+        BackupsApart(Volume): "warning",
         /// The target is on the volume's own node.
         BackupOnSameNode(Volume): "warning",
         /// The cluster was restored from a backup, and writes to no target.
