@@ -34,8 +34,8 @@ pub enum Error {
     #[error("repository {repository} has no backup {backup}: list its backups and choose one of them")]
     NoBackup { repository: String, backup: String },
     #[error(
-        "repository {repository} is damaged: {reason}; other backups may be intact, and `restic check --read-data` \
-         shows how to repair it"
+        "repository {repository} is damaged: {reason}; other backups may be intact, and a new backup stores damaged \
+         data again; a damaged file in index/ needs `restic repair index` first"
     )]
     Damaged { repository: String, reason: String },
     #[error(

@@ -119,3 +119,11 @@ fn damage_that_any_job_has_found_is_mended_by_the_next_backup() {
         world.assert_valid();
     }
 }
+
+#[test]
+fn the_error_of_a_damaged_index_names_its_repair() {
+    let (world, _) = with_backup();
+    fs::write(world.files(Kind::Index).remove(0), [0; 100]).unwrap();
+    let text = world.verify().unwrap_err().to_string();
+    assert!(text.contains("file index/") && text.contains("restic repair index"), "{text}");
+}
