@@ -54,7 +54,7 @@ pub use skep_manifest::export::Exported;
 pub use skep_manifest::kube::known::StackContext;
 pub use skep_manifest::reader::is_stack_name;
 pub use stacks::Stacks;
-pub use storage::backups::empty_starts;
+pub use storage::backups::{empty_starts, empty_volumes};
 pub use takeover::finish_takeovers;
 pub use unattended::Unattended;
 

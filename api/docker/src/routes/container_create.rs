@@ -51,6 +51,7 @@ pub(crate) async fn create(
     warnings.extend(skep_proto::settings::mistakes::of_plain_container(&new.config.spec));
     warnings.extend(super::volumes::unprotected(&app, &new.config.spec).await);
     warnings.extend(super::volumes::check_owners(&app, &new.config.spec).await?);
+    warnings.extend(super::volumes::beside_backups(&app, &new.config.spec).await);
     if version < ApiVersion(1, 44) {
         // Before this version, mounts below a read-only one stay writable.
         let read_only =

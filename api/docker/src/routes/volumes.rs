@@ -1,6 +1,7 @@
 //! `/volumes` of this node (Engine API, Volume).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -16,12 +17,15 @@ use skep_proto::model::ContainerSpec;
 use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::container::MountKind;
 use skep_proto::model::engine::{Container, Volume};
-use skep_proto::model::{Labels, protection};
+use skep_proto::model::{Labels, Timestamp, protection};
 use skep_proto::settings::{self, mistakes};
 
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Json, Query};
 use crate::state::App;
+
+/// Compose creates a volume just before its containers. An older one that is empty costs no request to a target.
+const NEW_FOR: Duration = Duration::from_secs(60);
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
@@ -140,6 +144,34 @@ pub(super) async fn check_owners(app: &App, spec: &ContainerSpec) -> Result<Vec<
         warnings.push(advice);
     }
     Ok(warnings)
+}
+
+/// Warnings for new volumes of whose names a target has backups. Only a manager can read the targets.
+pub(super) async fn beside_backups(app: &App, spec: &ContainerSpec) -> Vec<String> {
+    let Ok(control) = app.backend.control() else { return Vec::new() };
+    if control.state().cluster().is_none_or(|cluster| cluster.backup_targets.is_empty()) {
+        return Vec::new();
+    }
+    let (now, mut names) = ((app.local.clock)(), Vec::new());
+    for mount in &spec.mounts {
+        let Some(name) = mount.local_volume().filter(|name| !is_anonymous(name)) else { continue };
+        let found = app.engine().volume(name).await.ok();
+        if let Some(volume) = found
+            && !is_new(&volume, now).await
+        {
+            continue;
+        }
+        names.push(name.to_owned());
+    }
+    skep_stack::empty_volumes(names, &*control).await
+}
+
+async fn is_new(volume: &Volume, now: Timestamp) -> bool {
+    if volume.driver != "local" || !volume.options.is_empty() || now.since(volume.created_at) > NEW_FOR {
+        return false;
+    }
+    let Ok(mut entries) = tokio::fs::read_dir(&volume.mountpoint).await else { return false };
+    matches!(entries.next_entry().await, Ok(None))
 }
 
 /// `GET /volumes/{name}` (Engine API, Volume, "Inspect a volume").

@@ -93,3 +93,9 @@ pub async fn empty_starts(spec: &ServiceSpec, before: Option<&ServiceSpec>, cont
     added.retain(|name, _| !before.is_some_and(|before| before.mounts().any(|mount| mount.source == *name)));
     find(added, control).await.iter().map(EmptyStart::text).collect()
 }
+
+/// The warnings for the new volumes of a plain container.
+pub async fn empty_volumes(names: Vec<String>, control: &dyn ControlPlane) -> Vec<String> {
+    let volumes = NewVolumes::from_iter(names.into_iter().map(|name| (name.clone(), (String::new(), name))));
+    find(volumes, control).await.iter().map(EmptyStart::text).collect()
+}
