@@ -180,7 +180,14 @@ async fn inspect(
     version: ApiVersion,
     Path(name): Path<String>,
 ) -> Result<axum::Json<json::Volume>, ApiError> {
-    Ok(axum::Json(show(&app.engine().volume(&name).await?, version)))
+    let volume = app.engine().volume(&name).await?;
+    Ok(axum::Json(json::Volume { status: status(&volume.labels), ..show(&volume, version) }))
+}
+
+/// Labels stay as they were at the creation, but services and `skep volume set` change the protection.
+fn status(labels: &Labels) -> Option<serde_json::Value> {
+    let text = "the labels are from the volume's creation: `skep volume ls --cluster` shows what is in force";
+    labels.keys().any(|key| protection::is_label(key)).then(|| serde_json::json!({"Protection": text}))
 }
 
 #[derive(Deserialize)]
@@ -248,6 +255,18 @@ pub(crate) fn show(volume: &Volume, version: ApiVersion) -> json::Volume {
         name: volume.name.clone(),
         options: some(&volume.options),
         scope: if volume.is_global { "global".to_owned() } else { "local".to_owned() },
+        status: None,
         usage_data: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_labels_of_protection_add_a_status() {
+        let has_status = |key: &str| status(&Labels::from([(key.to_owned(), "@daily".to_owned())])).is_some();
+        assert_eq!(["skep.backup", "owner"].map(has_status), [true, false]);
     }
 }
