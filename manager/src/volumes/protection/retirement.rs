@@ -13,8 +13,12 @@ use crate::store::{Change, Group, State};
 /// # Errors
 /// Unless the target `name` exists, and `retired` is free.
 pub fn check_successor(state: &State, name: &str, retired: &str) -> Result<(), ProtectionError> {
-    if find(state, retired).is_ok() {
-        return Err(ProtectionError::Invalid(format!("the target {retired} exists: give --retire-as another name")));
+    if let Ok(known) = find(state, retired) {
+        return Err(ProtectionError::Invalid(format!(
+            "the target {retired} exists, at {}: give --retire-as another name, or, if an interrupted command has \
+             left the new place under this one, run `skep backup-target rm {retired}` first",
+            known.summary().url
+        )));
     }
     find(state, name).and(check_idle(state))
 }

@@ -468,6 +468,8 @@ fn a_retired_target_keeps_its_password_and_gets_the_new_keys_of_its_bucket() {
         super::retirement::check_apart(&state, &old).is_err() && super::retirement::check_apart(&state, &new).is_ok()
     );
     world.update_cluster(|cluster| cluster.backup_targets.push(new.clone()));
+    let again = super::retirement::check_successor(&world.view(), "far", "old").unwrap_err().to_string();
+    assert!(again.contains("s3://far/2") && again.contains("backup-target rm old"), "{again}");
     (new.name, old.password) = ("far".into(), targets::find(&state, "far").unwrap().password.clone());
     world.propose(vec![super::retirement::retire(&world.view(), "far", "old").unwrap()]);
     assert_eq!(world.view().cluster().unwrap().backup_targets, [new, old]);
