@@ -7,6 +7,7 @@ use anyhow::ensure;
 use clap::Args;
 use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, Obstacle};
 use skep_proto::model::Timestamp;
+use skep_proto::model::backup::TargetSummary;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::stack::points::Work;
 use skep_proto::model::stack::policy::{OPTIONS, Policy};
@@ -101,6 +102,12 @@ pub async fn protect(flags: ProtectFlags, client: &Client) -> anyhow::Result<()>
         }
         names.extend(given.into_iter().filter(|name| !name.is_empty()));
     }
+    if let Some(stack) = &stack
+        && !flags.off
+        && !flags.detach
+    {
+        check_target(client, stack, &policy).await?;
+    }
     client.post(&path, &policy).await?;
     let Some(stack) = stack else {
         println!(
@@ -131,6 +138,28 @@ pub async fn protect(flags: ProtectFlags, client: &Client) -> anyhow::Result<()>
     ensure!(lone.is_empty(), "the policy is stored, but this still has one copy: {}", printable(&lone.join(", ")));
     ensure!(exposure.points.history.failure.is_none(), "the policy is stored, but the backup has failed");
     Ok(())
+}
+
+/// Refuses a policy whose first backup could not choose among the targets.
+async fn check_target(client: &Client, stack: &str, policy: &Policy) -> anyhow::Result<()> {
+    let targets: Vec<TargetSummary> = client.get("/skep/backup-targets").await?;
+    if targets.len() < 2 || !lacks_target(policy) {
+        return Ok(());
+    }
+    let default: Option<Policy> = client.get("/skep/protection/policy").await?;
+    let exposure: Exposure = client.get(&route(stack)).await?;
+    let names = Vec::from_iter(targets.into_iter().map(|target| target.name));
+    ensure!(
+        names.contains(&exposure.points.history.target) || default.is_some_and(|default| !lacks_target(&default)),
+        "the cluster has several backup targets ({}): choose one with --target",
+        printable(&names.join(", "))
+    );
+    Ok(())
+}
+
+fn lacks_target(policy: &Policy) -> bool {
+    let Protection { schedule, target, .. } = policy.protection();
+    !schedule.is_empty() && target.is_empty()
 }
 
 async fn until_in_force(client: &Client, stack: &str) -> anyhow::Result<Exposure> {
@@ -223,4 +252,19 @@ fn remarks(exposure: &Exposure) -> Vec<String> {
     let restore = points.job.iter().filter(|job| matches!(job.work, Work::Restore(_)));
     lines.extend(restore.filter_map(|job| Some(format!("The last restore has FAILED: {}", job.error.as_ref()?))));
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_schedule_needs_a_target() {
+        for (key, value, lacks) in
+            [("skep.standby", "2", true), ("skep.backup", "never", false), ("skep.backup.target", "far", false)]
+        {
+            let policy = Policy { settings: [(key.to_owned(), value.to_owned())].into(), ..Policy::default() };
+            assert_eq!(lacks_target(&policy), lacks, "{key}");
+        }
+    }
 }
