@@ -101,6 +101,7 @@ pub fn decide(
     remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
     remarks.change.protection.clone_from(&wanted.directives.protection);
     plan.notes.extend(crate::protection::note(wanted, &remarks.change, state)?);
+    plan.notes.extend(crate::protection::failed_restore(&wanted.name, state));
     one_offs::complete(&mut plan, wanted, &observed, state);
     let warnings = crate::admission::check(&mut plan, request, state);
     let mut answer =

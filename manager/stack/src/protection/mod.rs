@@ -202,6 +202,17 @@ pub(crate) fn note(
     }))
 }
 
+/// What a plan says about a stack that a failed restore has left without services.
+pub(crate) fn failed_restore(stack: &str, state: &dyn ClusterState) -> Option<String> {
+    let job = state.points(stack).ok()?.job.filter(|job| matches!(job.work, Work::Restore(_)))?;
+    let error = job.error.filter(|error| error != CANCELLED)?;
+    services(state, stack).is_empty().then(|| {
+        format!(
+            "the last restore has failed, so the data may be only partly restored: {error}; see `skep stack restore`"
+        )
+    })
+}
+
 /// A token of the stack must not end its protection, or have its backups expire. A repository may change what a file has
 /// set, but no command or default. The error names what is forbidden.
 pub(crate) fn check_limited(

@@ -2,6 +2,7 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::document::{Document, Kind, Stored};
 use skep_proto::model::route::{self, closed::ClosedRoute};
 use skep_proto::model::stack::StackChange;
+use skep_proto::model::stack::points::{Points, Restore, Work};
 use skep_proto::model::stack::policy::Policy;
 
 use super::copy;
@@ -119,4 +120,17 @@ fn a_limited_client_can_turn_protection_on_but_not_change_it() {
         [false, true].map(|is_repository| super::check_limited(&fake, "demo", &change, is_repository).is_ok()),
         [false, true]
     );
+}
+
+#[test]
+fn a_plan_names_the_failed_restore_that_has_removed_the_services() {
+    let (mut fake, mut points) = (Fake::default(), Points::default());
+    fake.apply(SHOP);
+    points.begin(Work::Restore(Restore::default()));
+    points.job.as_mut().unwrap().error = Some("no space".into());
+    let (path, any) = (Points::path("demo"), fake.documents.pop_first().unwrap().1);
+    fake.documents.insert(path.clone(), Document { path, content: points.content(), ..(*any).clone() }.into());
+    assert_eq!(super::failed_restore("demo", &fake), None);
+    fake.services.clear();
+    assert!(super::failed_restore("demo", &fake).unwrap().contains("no space"));
 }
