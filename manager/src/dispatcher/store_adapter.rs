@@ -278,6 +278,10 @@ impl ClusterStore for StoreAdapter {
             if !state.supports(Feature::StackProtection) {
                 changed.description.departure = None;
             }
+            if !state.supports(Feature::BackupWarnings) {
+                let backups = changed.description.transfers.iter_mut().filter_map(|report| report.backup.as_mut());
+                backups.for_each(|backup| backup.warning.clear());
+            }
             if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }

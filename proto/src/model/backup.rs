@@ -81,7 +81,7 @@ pub struct SavedBackup {
     /// Bytes of its files, and those that it added to the repository.
     pub size: u64,
     pub added: u64,
-    /// Why a dump may be missing or incomplete; empty otherwise. Earlier releases drop it.
+    /// Why a dump may be missing or incomplete; empty otherwise.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub warning: String,
 }

@@ -77,6 +77,8 @@ pub enum Feature {
     Webhooks,
     /// The leader revokes the leaked certificates of routes.
     Revocations,
+    /// The record of a backup says why its dump may be missing.
+    BackupWarnings,
 }
 
 impl Feature {
@@ -108,6 +110,7 @@ impl Feature {
             | Self::LastSuccess
             | Self::Webhooks
             | Self::Revocations
+            | Self::BackupWarnings
             | Self::PathProbes => 16,
         }
     }
