@@ -115,10 +115,11 @@ impl Resolved {
 
     /// For frontends. It reads all tasks of the view.
     pub fn of(spec: &Arc<Namespace>, view: &NetworkView) -> Self {
-        let mut tasks = BTreeMap::<&str, Vec<_>>::new();
-        for task in view.endpoints.values().filter(|task| task.name.starts_with(&spec.name)) {
-            if let Some(service) = task.service.and_then(|id| view.services.get(&id)) {
-                tasks.entry(&service.name).or_default().push(task);
+        let mut tasks = BTreeMap::from_iter(spec.workloads.iter().map(|one| (one.service.as_str(), Vec::new())));
+        for task in view.endpoints.values() {
+            let service = task.service.and_then(|id| view.services.get(&id));
+            if let Some(own) = service.and_then(|service| tasks.get_mut(service.name.as_str())) {
+                own.push(task);
             }
         }
         Self::new(spec, None, |name| tasks.remove(name).unwrap_or_default())
