@@ -66,7 +66,7 @@ pub fn image(error: ImageError) -> EngineError {
         }
         ImageError::Unauthorized(text) => EngineError::Unauthorized(text),
         ImageError::Unsupported(what) => EngineError::Unsupported(what),
-        ImageError::Storage { context, source } => internal(context, source),
+        ImageError::Storage { context, source } => internal(context, source.into_cause()),
     }
 }
 
@@ -111,5 +111,21 @@ pub fn connecting(name: &str, error: SandboxError) -> EngineError {
             "driver failed programming external connectivity on endpoint {name}: {text}"
         )),
         other => sandbox(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error;
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_the_source_of_an_error_of_images() {
+        let source = io::Error::from(io::ErrorKind::StorageFull).into();
+        let error = image(ImageError::Storage { context: "write a layer".into(), source });
+        let cause = error.source().unwrap().downcast_ref::<io::Error>();
+        assert_eq!(cause.map(io::Error::kind), Some(io::ErrorKind::StorageFull));
     }
 }

@@ -73,6 +73,16 @@ pub enum StorageError {
     Stopped,
 }
 
+impl StorageError {
+    /// Unwraps an I/O error: a chain of sources skips what a transparent variant holds, and so loses its kind.
+    pub fn into_cause(self) -> Box<dyn std::error::Error + Send + Sync> {
+        match self {
+            Self::Io(error) | Self::Database(redb::Error::Io(error)) => Box::new(error),
+            other @ (Self::Database(_) | Self::Record(_) | Self::Stopped) => Box::new(other),
+        }
+    }
+}
+
 impl ImageError {
     /// An error of the file system while doing `verb` to `path`.
     pub(crate) fn io(verb: &str, path: &Path, source: io::Error) -> Self {
