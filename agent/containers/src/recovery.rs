@@ -33,6 +33,7 @@ impl NodeEngine {
     pub async fn recover(&self) {
         self.recover_networks().await;
         self.builder_of_node().remove_left_containers().await;
+        self.remove_abandoned_uploads().await;
         self.sweep().await;
         self.warn_of_lost_sandboxes().await;
         let stopped = self.runner.containers.to_restart().into_iter();

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use skep_archive::ArchiveError;
 use skep_backend::EngineError;
@@ -21,7 +22,19 @@ use skep_runner::is_live;
 
 use super::NodeEngine;
 
+/// In the daemon's root: the markers of uploads in progress.
+const UPLOADS: &str = "uploads";
+/// How long the daemon's start waits for the removal of staged files, whose file system may hang.
+const REMOVAL_WAIT: Duration = Duration::from_secs(5);
+
 impl NodeEngine {
+    pub(super) async fn remove_abandoned_uploads(&self) {
+        let markers = self.inner.facts.root.join(UPLOADS);
+        let removal = skep_io::task::spawn_blocking(move || Upload::remove_abandoned(&markers));
+        // After that it continues in the background.
+        let _ = tokio::time::timeout(REMOVAL_WAIT, removal).await;
+    }
+
     pub(super) async fn storage_files(&self, call: FileCall, archive: Archive) -> Result<FileAnswer, EngineError> {
         match call.operation {
             FileOperation::List => self.at_target(&call, |target| target.list()).await.map(FileAnswer::Entries),
@@ -36,8 +49,9 @@ impl NodeEngine {
                 .await
             }
             FileOperation::Write { keeps_owners } => {
+                let markers = self.inner.facts.root.join(UPLOADS);
                 // Without the lock, so that a slow client delays no start.
-                let receive = |reader| self.at_target(&call, move |target| Upload::receive(&target, reader));
+                let receive = |reader| self.at_target(&call, move |target| Upload::receive(&target, reader, &markers));
                 let upload = skep_archive::feed(archive, receive).await?;
                 self.change_files(&call, move |target| upload.commit(&target, keeps_owners)).await
             }

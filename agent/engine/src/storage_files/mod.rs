@@ -87,12 +87,16 @@ impl Target {
     }
 
     /// Itself if it is a folder, or else its parent.
-    fn folder(&self) -> io::Result<Node> {
-        open(&self.0).ok().filter(Node::is_dir).map_or_else(|| self.parent(), Ok)
+    fn folder_path(&self) -> &Path {
+        if open(&self.0).is_ok_and(|node| node.is_dir()) {
+            self.0.as_path()
+        } else {
+            self.0.parent().unwrap_or(&self.0)
+        }
     }
 
     fn flush(&self) -> io::Result<()> {
-        Ok(fs::syncfs(open_for_reading(&self.folder()?)?)?)
+        Ok(fs::syncfs(open_for_reading(&open(self.folder_path())?)?)?)
     }
 }
 

@@ -21,7 +21,8 @@ fn archive(path: &Path) -> Vec<u8> {
 
 fn put(root: &TempDir, path: &str, archive: &[u8]) -> Result<(), ArchiveError> {
     let target = Target::new(root.path(), path)?;
-    Upload::receive(&target, archive)?.commit(&target, false)
+    let markers = tree(&[]);
+    Upload::receive(&target, archive, markers.path())?.commit(&target, false)
 }
 
 fn listed(root: &TempDir, path: &str) -> Vec<String> {
@@ -67,4 +68,17 @@ fn no_link_leads_out_of_the_storage() {
     assert_eq!(listed(&root, "../.."), [".", "file", "out"]);
     Target::new(root.path(), "").unwrap().clear(true).unwrap();
     assert_eq!((read(&outside, "key"), listed(&root, "").len()), ("secret".into(), 1));
+}
+
+#[test]
+fn only_the_stage_of_an_abandoned_upload_is_removed() {
+    let (root, markers) = (tree(&[("dead/.skep-upload/a", ""), ("dead/b", ""), ("live/c", "")]), tree(&[]));
+    symlink(root.path().canonicalize().unwrap().join("dead"), markers.path().join("1")).unwrap();
+    let target = Target::new(root.path(), "live/c").unwrap();
+    let live = Upload::receive(&target, &archive(&target.0)[..], markers.path()).unwrap();
+    Upload::remove_abandoned(markers.path());
+    assert_eq!(listed(&root, "dead"), [".", "b"]);
+    assert_eq!(listed(&markers, "").len(), 2);
+    live.commit(&target, false).unwrap();
+    assert_eq!(listed(&markers, ""), ["."]);
 }

@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{self, FallocateFlags, FileType, FlockOperation, Mode};
 use rustix::io::Errno;
@@ -19,11 +21,19 @@ pub struct Upload {
     folder: Node,
     stage: Node,
     _lock: File,
+    /// A link to the folder, by which the next daemon finds the stage.
+    marker: PathBuf,
 }
 
 impl Upload {
-    pub fn receive(target: &Target, archive: impl Read) -> Result<Self, ArchiveError> {
-        let upload = Self::lock(target.folder()?)?;
+    /// `markers` is the folder that [`Self::remove_abandoned`] reads.
+    pub fn receive(target: &Target, archive: impl Read, markers: &Path) -> Result<Self, ArchiveError> {
+        let folder = target.folder_path();
+        let upload = Self::lock(open(folder)?, markers.join(rand::random::<u64>().to_string()))?;
+        // The target may be on another disk, which is not full.
+        if let Err(error) = std::fs::create_dir_all(markers).and_then(|()| symlink(folder, &upload.marker)) {
+            tracing::warn!(%error, "cannot record an upload");
+        }
         clear(&upload.stage)?;
         let (root, limits) =
             (upload.stage.as_fd().try_clone_to_owned()?, Limits { bytes: u64::MAX, entries: u64::MAX });
@@ -31,7 +41,18 @@ impl Upload {
         Ok(upload)
     }
 
-    fn lock(folder: Node) -> io::Result<Self> {
+    /// Removes the staged files that an earlier daemon has left.
+    pub fn remove_abandoned(markers: &Path) {
+        for marker in markers.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
+            match marker.read_link().and_then(|folder| Self::lock(open(&folder)?, marker.clone())) {
+                Ok(upload) => drop(upload),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => _ = std::fs::remove_file(&marker),
+                Err(error) => tracing::warn!(%error, "cannot remove the staged files of an earlier upload"),
+            }
+        }
+    }
+
+    fn lock(folder: Node, marker: PathBuf) -> io::Result<Self> {
         match fs::mkdirat(&folder, STAGE, Mode::from_raw_mode(0o700)) {
             Ok(()) | Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
@@ -42,7 +63,7 @@ impl Upload {
         if fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
             return Err(io::Error::other("another upload to its folder is in progress"));
         }
-        Ok(Self { folder, stage, _lock: lock })
+        Ok(Self { folder, stage, _lock: lock, marker })
     }
 
     /// The content of a folder is added to the target. A file replaces the target, or goes into it if that is a folder.
@@ -75,6 +96,8 @@ impl Drop for Upload {
         if let Err(error) = remove(&self.folder, STAGE) {
             tracing::warn!(%error, "cannot remove the staged files of an upload");
         }
+        // It may not exist.
+        let _ = std::fs::remove_file(&self.marker);
     }
 }
 
