@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_engine::containers::Intent;
 use skep_proto::model::doctor::{Check, Member, Question, Report};
+use skep_runner::is_live;
 
 use super::NodeEngine;
 use crate::host;
@@ -17,7 +19,11 @@ impl NodeEngine {
     pub(super) async fn doctor(&self, question: &Question) -> Report {
         let began = (self.inner.clock)().0;
         let engine = self.clone();
-        let local = skep_io::task::spawn_blocking(move || (host::kernel(), engine.check_resources().checks));
+        let local = skep_io::task::spawn_blocking(move || {
+            let mut checks = host::kernel();
+            checks.extend(judge_waiting(engine.waiting_since_boot()));
+            (checks, engine.check_resources().checks)
+        });
         let local = tokio::time::timeout(DISK_TIMEOUT, local);
         let examined = self.runner.network.examine(question).await;
         let managers = question.members.iter().filter(|member| Some(&member.id) != examined.node.as_ref());
@@ -29,6 +35,30 @@ impl NodeEngine {
         checks.extend(storage);
         Report { began, ended: (self.inner.clock)().0, checks, known: examined.known }
     }
+
+    /// The containers of tasks that ran before the node's boot, and are to run again.
+    fn waiting_since_boot(&self) -> Vec<String> {
+        let containers = &self.runner.containers;
+        let mut waiting = containers.select(|config| config.task.is_some());
+        waiting.retain(|container| {
+            let id = container.config.id;
+            !is_live(container.state.status)
+                && containers.intent(id) == Some(Intent::Policy)
+                && containers.was_stopped(id)
+                && !containers.was_stopped_by_hand(id)
+        });
+        waiting.into_iter().map(|container| container.config.name).collect()
+    }
+}
+
+fn judge_waiting(mut names: Vec<String>) -> Option<Check> {
+    if names.is_empty() {
+        return None;
+    }
+    names.sort();
+    let advice = "if the managers have no leader, bring them back: containers with secrets, configs or a standby wait \
+                  for one, as do all tasks with Swarm's life cycle; otherwise see `skep service ps`";
+    Some(Check::warning("tasks", format!("not started since the boot: {}", names.join(", ")), advice))
 }
 
 fn hanging_disk() -> Check {
@@ -74,5 +104,12 @@ mod tests {
         assert_eq!(judge_manager(address, Ok(())).outcome, Outcome::Ok);
         let check = judge_manager(address, Err("connection refused".into()));
         assert!(check.outcome == Outcome::Failed && check.advice.contains("TCP 2377"), "{check:?}");
+    }
+
+    #[test]
+    fn containers_that_wait_since_the_boot_are_named() {
+        assert_eq!(judge_waiting(Vec::new()), None);
+        let check = judge_waiting(vec!["shop-web-1".into(), "shop-db-1".into()]).unwrap();
+        assert_eq!(check.seen, "not started since the boot: shop-db-1, shop-web-1");
     }
 }
