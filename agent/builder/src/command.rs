@@ -54,7 +54,7 @@ impl Build<'_> {
             },
             code => {
                 let words = state.words(&run.command).join(" ");
-                let cause = container.lack_of_memory().map(|cause| format!(": {cause}")).unwrap_or_default();
+                let cause = container.shortage().map(|cause| format!(": {cause}")).unwrap_or_default();
                 let text = format!("process \"{words}\" did not complete successfully: exit code: {code}{cause}");
                 Err(BuildError { exit_code: Some(code), ..BuildError::new(BuildErrorKind::Failed, text) })
             }

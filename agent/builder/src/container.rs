@@ -104,11 +104,12 @@ pub async fn remove(builder: &NodeBuilder, id: ContainerId) {
 }
 
 impl StepContainer {
-    /// What to say if the kernel has killed one of its processes.
-    pub fn lack_of_memory(&self) -> Option<String> {
+    /// What to say if the kernel has killed one of its processes, or refused a new one.
+    pub fn shortage(&self) -> Option<String> {
         let containers = &self.builder.runner.containers;
         if !containers.inspect(self.id).ok()?.state.oom_killed {
-            return None;
+            let text = "it has met the node's limit of processes and threads: run fewer jobs at once";
+            return containers.is_out_of_processes(self.id).then(|| text.to_owned());
         }
         Some(match containers.memory_of_step(self.id) {
             Some((limit, true)) => format!("out of memory at its limit of {}", bytes(limit)),

@@ -146,6 +146,11 @@ impl Containers {
         own.map(|limit| (limit, true)).into_iter().chain(shared.map(|limit| (limit, false))).min()
     }
 
+    /// Whether its last run failed after it had met a limit of processes.
+    pub fn is_out_of_processes(&self, id: ContainerId) -> bool {
+        self.entry(id).is_ok_and(|entry| entry.progress.borrow().is_out_of_processes)
+    }
+
     /// Blocks.
     pub fn budget_use(&self) -> io::Result<BudgetUse> {
         let cgroups = &self.inner.cgroups;

@@ -30,6 +30,8 @@ pub struct Progress {
     pub last: (i32, String),
     /// Some output of the last run is missing in the log.
     pub is_log_incomplete: bool,
+    /// The last run failed after it had met a limit of processes.
+    pub is_out_of_processes: bool,
     pub removed: bool,
 }
 

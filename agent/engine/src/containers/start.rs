@@ -15,6 +15,7 @@ use super::run;
 use super::shim::{Connection, Reader, ShimError};
 use super::streams::pump;
 use super::{ContainerError, ContainerFile, Containers, EventKind, Intent, StartOptions, blocking, restart};
+use crate::runtime::budget::has_refused_fork;
 use crate::runtime::health;
 use crate::runtime::namespaces::Joined;
 
@@ -263,7 +264,11 @@ impl Containers {
             self.publish(entry.id, EventKind::Oom);
         }
         self.end_execs(entry.id);
-        entry.progress.send_modify(|p| p.is_log_incomplete = exit.is_some_and(|exit| exit.is_log_incomplete));
+        let is_out_of_processes = code != 0 && has_refused_fork(&self.cgroups_of(&entry), &entry.id.to_string());
+        entry.progress.send_modify(|p| {
+            p.is_log_incomplete = exit.is_some_and(|exit| exit.is_log_incomplete);
+            p.is_out_of_processes = is_out_of_processes;
+        });
         if let Some(prober) = run_state.prober.take() {
             prober.abort();
         }

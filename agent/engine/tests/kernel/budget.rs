@@ -59,3 +59,17 @@ async fn a_new_budget_spares_what_runs_and_the_operators_own_limit() {
     budget::enforce(&node.cgroups(), Reserve::Bytes(0)).unwrap();
     assert_eq!(budget::memory_limit(&node.cgroups(), ALL), None);
 }
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_failure_at_the_limit_of_processes_is_known_after_the_end() {
+    let node = Node::new().await;
+    for (script, expected) in [("for i in $(seq 30); do sleep 1000 & done; exit 1", true), ("exit 1", false)] {
+        let mut config = node.config(&["sh", "-c", script]);
+        config.resources.limits.get_or_insert_default().pids = 20;
+        let id = node.create(config).await;
+        node.start(id).await;
+        assert_ne!(node.wait(id).await, 0);
+        assert_eq!(node.containers.is_out_of_processes(id), expected, "{script}");
+    }
+}

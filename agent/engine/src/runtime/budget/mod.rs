@@ -91,6 +91,11 @@ pub fn has_met_own_limit(cgroups: &Cgroups, name: &str) -> bool {
     peak.zip(memory_limit(cgroups, name)).is_some_and(|(peak, limit)| peak >= limit)
 }
 
+/// Whether a limit of processes has ever refused a fork in a cgroup.
+pub fn has_refused_fork(cgroups: &Cgroups, name: &str) -> bool {
+    sum(&read(cgroups, "pids", name, "pids.events"), &["max"]) > 0
+}
+
 pub fn processes(cgroups: &Cgroups, name: &str) -> Processes {
     let read = |file| number(cgroups.dir("pids", name)?.join(file));
     Processes { current: read("pids.current").unwrap_or(0), limit: read("pids.max") }
