@@ -180,6 +180,8 @@ pub struct Container {
     pub image_id: String,
     pub process: ResolvedProcess,
     pub state: ContainerState,
+    /// A volume that it writes to has no valid lease, so it is frozen if it runs.
+    pub lacks_lease: bool,
     /// Health in the last run; `None` without a health check and before the first start.
     pub health: Option<Health>,
     /// Number of restarts by its policy.

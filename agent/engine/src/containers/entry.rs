@@ -182,6 +182,7 @@ impl Entry {
             image_id: record.image_id.clone(),
             process: record.process.clone(),
             state: record.state.clone(),
+            lacks_lease: false,
             linked_as: Vec::new(),
             execs: Vec::new(),
             health: self.health.borrow().clone(),

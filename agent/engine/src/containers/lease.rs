@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use skep_proto::chain;
+use skep_proto::model::engine::Container;
 use skep_shim::clock::nanos;
 use skep_shim::protocol::{self, Op};
 
@@ -55,6 +56,10 @@ impl Containers {
     pub(super) fn leases_of(&self, entry: &Entry) -> protocol::Leases {
         let lease = |volume: &str| Some((volume.to_owned(), nanos(self.inner.leases.get()?.end(volume)?)));
         protocol::Leases { until_nanos: entry.read(|record| record.written_volumes().filter_map(lease).collect()) }
+    }
+
+    pub(super) fn view_with_lease(&self, entry: &Entry) -> Container {
+        Container { lacks_lease: !self.has_leases(entry), ..entry.view() }
     }
 
     /// Whether all leases that the container needs are valid.

@@ -368,7 +368,7 @@ impl Containers {
     fn views(&self, is_wanted: impl Fn(&Record) -> bool) -> Vec<Container> {
         let mut wanted = self.entries();
         wanted.retain(|entry| entry.read(&is_wanted));
-        let mut views: Vec<Container> = wanted.iter().map(|entry| entry.view()).collect();
+        let mut views: Vec<Container> = wanted.iter().map(|entry| self.view_with_lease(entry)).collect();
         views.sort_by_key(|c| (std::cmp::Reverse(c.created_at), c.config.id));
         views
     }
@@ -379,7 +379,7 @@ impl Containers {
     }
 
     pub fn inspect(&self, id: ContainerId) -> Result<Container, ContainerError> {
-        Ok(self.entry(id)?.view())
+        self.entry(id).map(|entry| self.view_with_lease(&entry))
     }
 
     pub fn exists(&self, id: ContainerId) -> bool {

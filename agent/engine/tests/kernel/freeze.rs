@@ -168,7 +168,9 @@ async fn expiry_freezes_and_a_renewal_or_a_release_thaws() {
     let w = World::new().await;
     w.expire().await;
     w.stands_still().await;
+    assert!(w.node.containers.inspect(w.id).unwrap().lacks_lease);
     w.leases.set_required("data", false);
+    assert!(!w.node.containers.inspect(w.id).unwrap().lacks_lease);
     w.node.containers.send_leases("data").await.unwrap();
     w.counts().await;
     assert_eq!(w.children_of_shim(), 1, "a container without a lease has no guard");

@@ -176,6 +176,7 @@ fn status_line(container: &Container, now: Timestamp) -> String {
     let ago = |at: Option<Timestamp>| human_duration(at.map_or(Duration::ZERO, |t| now.since(t)));
     match state.status {
         ContainerStatus::Created => "Created".into(),
+        ContainerStatus::Running if container.lacks_lease => format!("Up {} (Frozen)", ago(state.started_at)),
         ContainerStatus::Running => match health_word(container) {
             "none" => format!("Up {}", ago(state.started_at)),
             "starting" => format!("Up {} (health: starting)", ago(state.started_at)),

@@ -80,6 +80,7 @@ pub fn container(config: ContainerConfig, status: ContainerStatus) -> Container 
             started_at: None,
             finished_at: None,
         },
+        lacks_lease: false,
         linked_as: Vec::new(),
         execs: Vec::new(),
         health: None,

@@ -25,6 +25,7 @@ fn container(status: ContainerStatus, exit_code: i32, error: &str, at: u64) -> C
             started_at: None,
             finished_at: Some(Timestamp(at)).filter(|_| status == ContainerStatus::Exited),
         },
+        lacks_lease: false,
         linked_as: Vec::new(),
         execs: Vec::new(),
         health: None,

@@ -266,6 +266,7 @@ fn new_container(config: ContainerConfig, image_id: String) -> Container {
             started_at: None,
             finished_at: None,
         },
+        lacks_lease: false,
         linked_as: Vec::new(),
         execs: Vec::new(),
         health: None,
