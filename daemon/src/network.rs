@@ -218,12 +218,18 @@ impl NetworkLayer for ClusterNetwork {
         let layer = &self.layer;
         let known = layer.known();
         let node = layer.node().map(|node| node.to_string());
-        let name = |id: NodeId| {
-            let id = id.to_string();
-            let member = question.members.iter().find(|member| member.id == id);
-            member.map_or_else(|| id.clone(), |member| member.name.clone())
-        };
         let own = question.members.iter().find(|member| Some(&member.id) == node.as_ref());
+        let addresses = layer.peer_addresses();
+        let name = |id: NodeId| {
+            let (address, id) = (addresses.get(&id), id.to_string());
+            let member = question.members.iter().find(|member| member.id == id);
+            match (member, address) {
+                (Some(member), _) => member.name.clone(),
+                // A manager that asks recognizes the nodes that it has left out by their ids.
+                (None, Some(address)) if own.is_none() => address.to_string(),
+                (None, _) => id,
+            }
+        };
         let managing = own.and_then(|own| own.manager).map(|address| address.port());
         let pairs = async {
             if known.is_none() {

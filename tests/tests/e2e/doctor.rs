@@ -38,7 +38,7 @@ fn a_cut_pair_is_named_and_well_again_once_it_is_healed() {
         let (code, text) = doctor(&lab, "m1", &[]);
         let named = text.lines().find(|line| line.starts_with("FAILED  m1 -> w1: tunnel: nothing passes"));
         ensure!(code == Some(1) && named.is_some_and(|line| line.contains("is cut")), "{code:?}\n{text}");
-        ensure!(text.contains("FAILED  w1: daemon: no answer to m1"), "{text}");
+        ensure!(text.contains("FAILED  w1: daemon: no answer to m1") != text.contains("Node w1 is down"), "{text}");
         Ok(())
     });
     let (code, text) = doctor(&lab, "w1", &[]);

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use skep_proto::model::TaskState;
 use skep_proto::model::doctor::{Check, Diagnosis, Known, NodeDiagnosis, Outcome};
+use skep_proto::model::finding::{Code, Object};
 use skep_proto::model::status::PodPhase;
 
 use skep_backend::control::TaskView;
@@ -151,12 +152,25 @@ pub(super) fn merge_checks_of_down_nodes(diagnosis: &mut Diagnosis) {
     }
 }
 
+/// A node that a finding reports as down needs no second line for its missing answer.
+pub(super) fn drop_checks_of_reported_nodes(diagnosis: &mut Diagnosis) {
+    let Diagnosis { nodes, findings, .. } = diagnosis;
+    for node in nodes.iter_mut().filter(|node| is_unreachable(node)) {
+        let object = Object::Node(node.name.clone());
+        if findings.iter().any(|finding| finding.code == Code::NodeDown && finding.concerns(&object)) {
+            node.checks.clear();
+        }
+    }
+}
+
 fn is_unreachable(node: &NodeDiagnosis) -> bool {
     node.checks.iter().any(|check| check.name == "daemon" && check.outcome == Outcome::Failed)
 }
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::finding::Finding;
+
     use super::*;
 
     #[test]
@@ -235,5 +249,16 @@ mod tests {
             merge_checks_of_down_nodes(&mut after);
             assert_eq!(after, before);
         }
+    }
+
+    #[test]
+    fn a_node_that_is_down_is_named_once() {
+        let mut all = Diagnosis {
+            nodes: ["b", "c"].map(|name| node(name, vec![unreachable("no session", "a")])).into(),
+            findings: vec![Finding::new(Code::NodeDown, Object::Node("c".into()))],
+            ..Diagnosis::default()
+        };
+        drop_checks_of_reported_nodes(&mut all);
+        assert_eq!(Vec::from_iter(all.nodes.iter().map(|node| node.checks.len())), [1, 0]);
     }
 }

@@ -2,7 +2,9 @@
 
 mod findings;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -10,10 +12,11 @@ use futures_util::stream::FuturesOrdered;
 use skep_proto::model::doctor::{Check, Diagnosis, Member, NodeDiagnosis, Outcome, Question, Report};
 use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::view::FULL_MESH;
-use skep_proto::model::{NodeId, NodeState};
+use skep_proto::model::{Node, NodeId, NodeState};
 
 use self::findings::{
-    StoredState, StoredTask, compare_clocks, compare_with_store, merge_checks_of_down_nodes, unreachable,
+    StoredState, StoredTask, compare_clocks, compare_with_store, drop_checks_of_reported_nodes,
+    merge_checks_of_down_nodes, unreachable,
 };
 use crate::findings::{code_of_check, no_leader};
 use crate::observer::current_findings;
@@ -105,6 +108,7 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
         }
     }
     merge_checks_of_down_nodes(&mut diagnosis);
+    drop_checks_of_reported_nodes(&mut diagnosis);
     Ok(diagnosis)
 }
 
@@ -145,15 +149,11 @@ fn repeats_checks(finding: &Finding, nodes: &[NodeDiagnosis]) -> bool {
     nodes.iter().flat_map(|node| &node.checks).filter(is_same).any(|check| check.outcome != Outcome::Ok)
 }
 
-/// The findings of this node alone. It knows other managers by address, and other nodes by id only.
+/// The findings of this node alone. Only a manager knows the names of other nodes.
 async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
     let status = backend.swarm.status();
-    let manager = |(id, address): &(skep_proto::model::NodeId, _)| Member {
-        id: id.to_string(),
-        name: id.to_string(),
-        manager: Some(*address),
-    };
-    let question = Question { members: status.managers.iter().map(manager).collect() };
+    let stored = backend.control().map(|control| control.state().nodes()).unwrap_or_default();
+    let question = Question { members: known_members(&status.managers, &stored) };
     let (report, info) = tokio::join!(backend.engine.doctor(question), backend.engine.info());
     let id = status.node.map(|id| id.to_string()).unwrap_or_default();
     let mut node = NodeDiagnosis { id, name: info?.name, checks: report?.checks };
@@ -162,6 +162,16 @@ async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
         node.checks.insert(0, Check::failed("manager", format!("it has stopped: {reason}"), advice));
     }
     Ok(Diagnosis { nodes: vec![node], whole: status.node.is_none(), ..Diagnosis::default() })
+}
+
+/// A manager that is not among the `stored` nodes is named by its address.
+fn known_members(managers: &[(NodeId, SocketAddr)], stored: &[Arc<Node>]) -> Vec<Member> {
+    let mut names = BTreeMap::from_iter(managers.iter().map(|(id, address)| (*id, address.ip().to_string())));
+    names.extend(stored.iter().map(|node| (node.id, node.description.hostname.clone())));
+    let addresses = BTreeMap::from_iter(managers.iter().copied());
+    let known =
+        |(id, name): (NodeId, String)| Member { id: id.to_string(), name, manager: addresses.get(&id).copied() };
+    names.into_iter().map(known).collect()
 }
 
 async fn ask(backend: &Backend, status: &NodeStatus, question: &Question) -> Result<Answer, RemoteError> {
@@ -191,7 +201,7 @@ fn member(status: &NodeStatus) -> Member {
 async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, ControlError> {
     let services = control.state().services();
     let canaries = services.iter().filter_map(|service| Some((service.id, service.canary?.stable)));
-    let stable = std::collections::BTreeMap::from_iter(canaries);
+    let stable = BTreeMap::from_iter(canaries);
     let down = control.state().nodes().into_iter().filter(|node| node.state == NodeState::Down);
     let down = HashSet::<NodeId>::from_iter(down.map(|node| node.id));
     let stored = |view: &skep_backend::control::TaskView| {
@@ -207,6 +217,8 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
 
 #[cfg(test)]
 mod tests {
+    use skep_backend::state::testing::World;
+
     use super::*;
 
     #[test]
@@ -232,5 +244,14 @@ mod tests {
         let nodes = [NodeDiagnosis { id: "1".into(), name: "m1".into(), checks }];
         let repeated = ["storage", "memory", "down", ""].map(|topic| repeats_checks(&of_many(topic), &nodes));
         assert_eq!(repeated, [true, false, false, false]);
+    }
+
+    #[test]
+    fn a_node_alone_names_its_peers_by_host_name_or_address() {
+        let stored = Vec::from_iter(World::new(&["m1", "w1"]).nodes.into_iter().map(Arc::new));
+        let managers = [(stored[0].id, SocketAddr::from(([10, 0, 0, 1], 2377)))];
+        let names = |members: Vec<Member>| Vec::from_iter(members.into_iter().map(|member| member.name));
+        assert_eq!(names(known_members(&managers, &stored)), ["m1", "w1"]);
+        assert_eq!(names(known_members(&managers, &[])), ["10.0.0.1"]);
     }
 }

@@ -58,6 +58,12 @@ impl NodeNetwork {
         probed.await.unwrap_or_else(|error| vec![unseen("kernel", &error)])
     }
 
+    /// The first data path address of each known node.
+    pub fn peer_addresses(&self) -> BTreeMap<NodeId, IpAddr> {
+        let view = Arc::clone(self.inner.state().reachability.full_view());
+        view.peers.values().filter_map(|peer| Some((peer.node, *peer.data_path.first()?))).collect()
+    }
+
     /// Checks the paths to the other nodes. `name` returns the name of a node.
     pub async fn examine_pairs(&self, name: impl Fn(NodeId) -> String) -> Vec<Check> {
         let tunnel = match timeout(NETD_TIMEOUT, self.tunnel()).await.unwrap_or_else(|error| Err(error.into())) {
