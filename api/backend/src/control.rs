@@ -400,6 +400,7 @@ impl TaskView {
     /// The desired state as clients see it: a job's task is to complete (Engine API, `DesiredState`).
     pub fn desired(&self) -> TaskState {
         match self.task.desired {
+            TaskState::Running if self.task.status.state == TaskState::Orphaned => TaskState::Shutdown,
             TaskState::Running if self.job_iteration.is_some() => TaskState::Complete,
             other => other,
         }

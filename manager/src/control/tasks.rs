@@ -109,7 +109,11 @@ fn view_of(mut task: Task, vitals: TaskVitals, state: &State) -> TaskView {
 
 /// The desired state that the API shows: see [`TaskView::desired`].
 fn shown_desired(task: &Task, state: &State) -> TaskState {
-    if task.desired == TaskState::Running && is_of_job(task, state) { TaskState::Complete } else { task.desired }
+    match task.desired {
+        TaskState::Running if task.status.state == TaskState::Orphaned => TaskState::Shutdown,
+        TaskState::Running if is_of_job(task, state) => TaskState::Complete,
+        other => other,
+    }
 }
 
 fn is_of_job(task: &Task, state: &State) -> bool {

@@ -21,6 +21,9 @@ pub const ENCRYPTED_PORT: u16 = 4790;
 /// TCP port on the WireGuard address where a node sends images and volumes to other nodes.
 pub const PEERS_PORT: u16 = 2378;
 
+/// [`Node::message`] of a node that has left the cluster or shut down, and so has stopped its tasks.
+pub const LEFT: &str = "the node left";
+
 /// The oldest supported version of Linux. Containers need mount_setattr(2).
 pub const OLDEST_KERNEL: (u32, u32) = (5, 12);
 

@@ -6,10 +6,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::try_join_all;
 use serde::Deserialize;
-use skep_backend::control::TaskFilter;
+use skep_backend::control::{TaskFilter, TaskView};
+use skep_backend::state::ClusterState;
 use skep_docker_json::spec::task;
+use skep_docker_json::time::rfc3339;
 use skep_docker_json::types::task as json;
-use skep_proto::model::TaskState;
+use skep_proto::model::node::LEFT;
+use skep_proto::model::{NodeState, TaskState};
 
 use crate::error::ApiError;
 use crate::extract::{Filters, Query};
@@ -37,7 +40,23 @@ async fn list(State(app): State<App>, Query(query): Query<ListQuery>) -> Result<
     if !query.filters.any("runtime", |runtime| runtime == "container") {
         return Ok(axum::Json([(); 0]).into_response());
     }
-    Ok(crate::list::answer(control.tasks(&filter).await?, task::show).await)
+    let (tasks, state) = (control.tasks(&filter).await?, control.state());
+    Ok(crate::list::answer(tasks, move |view| show(view, &*state)).await)
+}
+
+/// A node that leaves stops its tasks after its last report. The store keeps them as running, since it may return.
+fn show(view: &TaskView, state: &dyn ClusterState) -> json::Task {
+    let mut shown = task::show(view);
+    if view.task.status.state == TaskState::Running
+        && let Some(node) = view.task.node.and_then(|id| state.node(id))
+        && node.state == NodeState::Down
+        && node.message == LEFT
+    {
+        TaskState::Shutdown.as_str().clone_into(&mut shown.status.state);
+        LEFT.clone_into(&mut shown.status.message);
+        shown.status.timestamp = rfc3339(node.meta.updated_at);
+    }
+    shown
 }
 
 /// `_up-to-date` is used by clients that wait for an update.
@@ -68,5 +87,34 @@ fn read_filter(filters: &Filters) -> Result<TaskFilter, ApiError> {
 /// `GET /tasks/{id}` (Engine API, Task, "Inspect a task"). `Status.Reason` is skep's extension: `Status.Err` as a code
 /// with its subjects.
 async fn inspect(State(app): State<App>, Path(id): Path<String>) -> Result<axum::Json<json::Task>, ApiError> {
-    Ok(axum::Json(task::show(&app.control()?.task(&id).await?)))
+    let control = app.control()?;
+    let view = control.task(&id).await?;
+    Ok(axum::Json(show(&view, &*control.state())))
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_backend::state::testing::World;
+    use skep_proto::model::session::TaskVitals;
+
+    use super::*;
+
+    #[test]
+    fn a_task_has_ended_with_a_node_that_left_but_not_with_a_lost_one() {
+        for (message, stored, expected) in [
+            ("no heartbeat", TaskState::Running, ["running", "running"]),
+            (LEFT, TaskState::Running, ["running", "shutdown"]),
+            (LEFT, TaskState::Orphaned, ["shutdown", "orphaned"]),
+        ] {
+            let mut world = World::new(&["w1"]);
+            world.add_service("web", 1).task(1, "w1", stored);
+            world.node("w1").state = NodeState::Down;
+            world.node("w1").message = message.into();
+            world.tasks[0].desired = TaskState::Running;
+            let (task, vitals) = (world.tasks[0].clone().into(), TaskVitals::default());
+            let view = TaskView { task, container: None, vitals, networks: Vec::new(), job_iteration: None };
+            let shown = show(&view, &world);
+            assert_eq!([shown.desired_state, shown.status.state], expected);
+        }
+    }
 }

@@ -22,7 +22,7 @@ use assignments::AssignmentSet;
 use dirty::{Delay, DirtyCell};
 use skep_identity::Identity;
 use skep_proto::chain;
-use skep_proto::model::node::NodeProblem;
+use skep_proto::model::node::{LEFT, NodeProblem};
 use skep_proto::model::session::{AgentMessage, Hello, ManagerMessage, OpenStream, StatusReport, Welcome};
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState, TaskId, TaskState, Timestamp};
 use skep_wire::convert::into_messages;
@@ -40,8 +40,6 @@ use super::{Leadership, status};
 
 /// Data path port until the cluster's record is known (VXLAN, RFC 7348).
 const DATA_PATH_PORT: u16 = 4789;
-/// Message of a node that has left.
-const LEFT: &str = "the node left";
 /// How long a manager waits for the entries that a node has had from another one.
 const CATCH_UP: Duration = Duration::from_secs(1);
 

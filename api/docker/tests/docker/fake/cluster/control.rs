@@ -11,7 +11,7 @@ impl ControlPlane for World {
         skep_backend::events::EventFeed::none()
     }
     fn state(&self) -> Arc<dyn skep_backend::state::ClusterState> {
-        // Only the lookup of a `container_name` reads it.
+        // Only the lookups of a `container_name` and of a task's node read it.
         Arc::new(skep_backend::state::testing::World::new(&[]))
     }
     async fn current_state(&self) -> Result<Arc<dyn skep_backend::state::ClusterState>, ControlError> {
