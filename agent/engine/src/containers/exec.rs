@@ -12,7 +12,7 @@ use super::shim::{Connection, ShimError};
 use super::streams::{Attached, StreamSelection, pair, pump};
 use super::{ContainerError, Containers, EventKind, ExecEvent, blocking, run};
 use crate::runtime::users::{Accounts, User};
-use crate::runtime::{environment, rootfs, spec};
+use crate::runtime::{cdi, environment, rootfs, spec};
 
 /// Sessions kept per node; the oldest ended one is removed first.
 const MAX_SESSIONS: usize = 1024;
@@ -178,8 +178,9 @@ impl Containers {
         let record = entry.record();
         let name = if config.user.is_empty() { &record.process.user } else { &config.user };
         let user = user_of(entry, name, ContainerError::StartFailed).await?;
+        let device_env = self.device_env(&record.config.isolation.cdi_devices).await;
         let removed = environment::removed(&record.config.spec, &record.process);
-        let extra: Vec<String> = removed.chain(&config.env).cloned().collect();
+        let extra: Vec<String> = removed.chain(&device_env).chain(&config.env).cloned().collect();
         let invalid = |e: spec::SpecError| ContainerError::Invalid(e.to_string());
         let dir = if config.dir.is_empty() { record.process.dir.clone() } else { config.dir.clone() };
         let all = config.privileged || record.config.privileged;
@@ -202,6 +203,16 @@ impl Containers {
             columns: columns.into(),
             kill_on_leave: false,
         })
+    }
+
+    /// The variables of CDI devices. A description that was removed since the start must not fail health checks.
+    async fn device_env(&self, devices: &[String]) -> Vec<String> {
+        if devices.is_empty() {
+            return Vec::new();
+        }
+        let (parse, devices) = (self.inner.config.parse_cdi, devices.to_vec());
+        let read = move || cdi::inject(parse, &devices).unwrap_or_default().env;
+        skep_io::task::spawn_blocking(read).await.unwrap_or_default()
     }
 
     /// Sets the size of the session's terminal, in characters.

@@ -94,6 +94,7 @@ async fn the_hooks_of_a_device_run_in_order_where_the_specification_says() {
         hook("startContainer", "grep Seccomp: /proc/self/status >> /dev/shm/log"),
     ];
     let devices = serde_json::json!([
+        {"name": "plain", "containerEdits": {"env": ["GPU=0"]}},
         {"name": "good", "containerEdits": {"hooks": hooks}},
         {"name": "bad", "containerEdits": {"hooks": [hook("createContainer", "echo no driver; exit 1")]}},
     ]);
@@ -110,4 +111,9 @@ async fn the_hooks_of_a_device_run_in_order_where_the_specification_says() {
     let id = node.create(config("bad")).await;
     let error = node.containers.start(id, Node::start_with()).await.unwrap_err().to_string();
     assert!(error.contains("the hook /bin/sh failed: exit status: 1: no driver"), "{error}");
+
+    let id = node.create(ContainerConfig { spec: node.config(&["sleep", "1000"]).spec, ..config("plain") }).await;
+    node.start(id).await;
+    let command = ["sh", "-c", "echo $GPU"].map(String::from).into();
+    assert_eq!(node.exec(id, ExecConfig { command, ..ExecConfig::default() }).await.1, "0\n");
 }
