@@ -24,6 +24,7 @@ mod recovery;
 mod resources;
 mod root_binds;
 mod sent_files;
+mod shared_binds;
 mod snapshots;
 mod storage;
 mod storage_files;

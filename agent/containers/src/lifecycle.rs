@@ -11,7 +11,7 @@ use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{Container, ContainerConfig, ContainerStatus, NetworkMode};
 
 use super::networks::plan;
-use super::{NodeEngine, errors, links, root_binds};
+use super::{NodeEngine, errors, links, root_binds, shared_binds};
 use skep_runner::network::SandboxRequest;
 use skep_runner::{Connection, Owner, RunError, Start, is_live};
 
@@ -63,6 +63,7 @@ impl NodeEngine {
         // `docker run` asks for the start a few milliseconds later.
         self.runner.containers.warm_up();
         let mut warnings = Vec::from_iter(apparmor::warning(&config));
+        warnings.extend(shared_binds::warnings(&config.spec.mounts).await);
         match self.planned_connection(&config).await? {
             Connection::Host => {
                 if !config.ports.is_empty() {
