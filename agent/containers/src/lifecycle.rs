@@ -64,6 +64,7 @@ impl NodeEngine {
         self.runner.containers.warm_up();
         let mut warnings = Vec::from_iter(apparmor::warning(&config));
         warnings.extend(shared_binds::warnings(&config.spec.mounts).await);
+        warnings.extend(self.prefer_stack_networks(&mut config).await);
         match self.planned_connection(&config).await? {
             Connection::Host => {
                 if !config.ports.is_empty() {

@@ -1,13 +1,49 @@
-//! Keeps a container of Compose from starting beside the task that has taken over its storage.
+//! What Compose has left after a takeover: its containers must not start beside the tasks, and its bridges must not hide
+//! the stack's networks.
+
+use std::time::Duration;
 
 use skep_backend::EngineError;
 use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::engine::Container;
+use skep_proto::model::compose::PROJECT_LABEL;
+use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, NetworkMode};
 use skep_runner::is_live;
 
 use crate::NodeEngine;
 
+/// A container on a bridge must not depend on the managers.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl NodeEngine {
+    /// Replaces the name of a bridge that Compose has left by the id of the stack's network. Returns warnings.
+    pub(super) async fn prefer_stack_networks(&self, config: &mut ContainerConfig) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let NetworkMode::Networks(endpoints) = &mut config.network else { return warnings };
+        if config.spec.labels.contains_key(PROJECT_LABEL) {
+            return warnings;
+        }
+        let bridges = self.networks();
+        for endpoint in endpoints {
+            let Some(bridge) = bridges.iter().find(|bridge| bridge.name == endpoint.network) else { continue };
+            let Some(project) = stopped_project(bridge, || self.runner.containers.list(false)) else { continue };
+            let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, self.inner.cluster.network(&bridge.name));
+            let Ok(Ok(Some(network))) = lookup.await else { continue };
+            if network.spec.annotations.labels.get(STACK_LABEL) != Some(project) {
+                continue;
+            }
+            if network.spec.attachable {
+                endpoint.network = network.id.to_string();
+            } else {
+                warnings.push(format!(
+                    "{} is the bridge that Compose has left, and has none of the stack's services: the stack's network \
+                     of that name is not attachable",
+                    bridge.name
+                ));
+            }
+        }
+        warnings
+    }
+
     pub(super) fn check_not_taken_over(&self, plain: &Container) -> Result<(), EngineError> {
         let tasks = self.runner.containers.select(|config| {
             let stack = config.spec.labels.get(STACK_LABEL);
@@ -24,5 +60,32 @@ impl NodeEngine {
             }
         }
         Ok(())
+    }
+}
+
+/// The project for which Compose has made a bridge, unless Compose still runs it, as after a failed takeover.
+fn stopped_project(bridge: &LocalNetwork, running: impl FnOnce() -> Vec<Container>) -> Option<&String> {
+    let project = bridge.labels.get(PROJECT_LABEL)?;
+    running().iter().all(|container| container.compose_service(project).is_none()).then_some(project)
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::compose::SERVICE_LABEL;
+    use skep_proto::model::engine::ContainerStatus;
+
+    use super::*;
+    use crate::networks::plan::tests::{config, container};
+
+    #[test]
+    fn only_the_bridge_of_a_stopped_project_gives_way() {
+        let mut bridge = LocalNetwork::default();
+        assert_eq!(stopped_project(&bridge, Vec::new), None);
+        bridge.labels.insert(PROJECT_LABEL.into(), "shop".into());
+        let mut web = container(config(NetworkMode::Bridge), ContainerStatus::Running);
+        assert_eq!(stopped_project(&bridge, || vec![web.clone()]).unwrap(), "shop");
+        web.config.spec.labels.insert(PROJECT_LABEL.into(), "shop".into());
+        web.config.spec.labels.insert(SERVICE_LABEL.into(), "web".into());
+        assert_eq!(stopped_project(&bridge, || vec![web]), None);
     }
 }
