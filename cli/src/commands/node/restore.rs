@@ -79,6 +79,10 @@ pub async fn run(args: RestoreArgs) -> anyhow::Result<()> {
     println!(
         "Backups resume when a former worker is back, or with `skep backup-target resume`; never run that in a drill."
     );
+    eprintln!(
+        "warning: once started, this manager calls the original's webhooks and orders certificates for its hosts. For a \
+         drill, first block this machine's access to the webhooks, the ACME server and the DNS provider."
+    );
     Ok(())
 }
 
