@@ -108,8 +108,8 @@ mod tests {
         ] {
             let mut world = World::new(&["w1"]);
             world.add_service("web", 1).task(1, "w1", stored);
-            world.node("w1").state = NodeState::Down;
-            world.node("w1").message = message.into();
+            World::node(&mut world, "w1").state = NodeState::Down;
+            World::node(&mut world, "w1").message = message.into();
             world.tasks[0].desired = TaskState::Running;
             let (task, vitals) = (world.tasks[0].clone().into(), TaskVitals::default());
             let view = TaskView { task, container: None, vitals, networks: Vec::new(), job_iteration: None };
