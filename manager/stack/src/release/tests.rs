@@ -1,11 +1,10 @@
 use std::time::Duration;
 
 use skep_backend::state::Rollout;
-use skep_backend::state::testing::World;
+use skep_proto::model::NodeId;
 use skep_proto::model::service::{UpdateState, UpdateStatus};
 use skep_proto::model::stack::release::Cause;
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{NodeId, TaskState};
 
 use super::*;
 use crate::fake::{Fake, STACK};
@@ -239,10 +238,6 @@ fn an_undo_that_is_rolled_back_in_turn_has_failed() {
     let mut api = (*fake.services["demo_api"]).clone();
     fake.rollouts.insert("x:1", Rollout { wanted: 1, ..Rollout::default() });
     pass(&mut fake, 10);
-    let mut world = World::new(&["m1"]);
-    world.add_service("api", 1).task(1, "m1", TaskState::Failed);
-    (world.tasks[0].service, world.tasks[0].spec_version) = (Some(api.id), fake.services["demo_api"].spec_version);
-    fake.tasks = world.tasks;
     let state = UpdateState::RollbackCompleted;
     api.update_status = Some(UpdateStatus { state, started_at: fake.now, completed_at: None, message: String::new() });
     fake.services.insert("demo_api".into(), api.into());

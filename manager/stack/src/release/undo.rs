@@ -15,7 +15,7 @@ use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{Document, NetworkSpec, NodeId, Service, ServiceSpec, Timestamp, release};
+use skep_proto::model::{Document, NetworkSpec, NodeId, Service, ServiceSpec, Timestamp};
 
 use super::StoredRelease;
 use super::judge::{Member, is_stalled};
@@ -129,10 +129,13 @@ pub(super) fn advance(
         if is_superseded || apply.is_some() {
             return failed(Undo::default());
         }
-        let record = Record { stage: Stage::Running, undoes: Some(number), ..Record::default() };
+        let members =
+            undo.restored.iter().filter_map(|name| Member::of(state, name, now)).filter(|one| !one.is_rolled_back());
+        let undone_versions = members.map(|one| (one.name().to_owned(), one.service.spec_version)).collect();
+        let record = Record { stage: Stage::Running, undoes: Some(number), undone_versions, ..Record::default() };
         return Some(Step::Put(Apply::create(one.stack(), record::next_number(state, one.stack()), &record)));
     }
-    if let Some(name) = undo.restored.iter().find(|name| has_relapsed(state, one, name, now)) {
+    if let Some(name) = apply.and_then(|apply| relapsed(state, apply, now)) {
         let mut undo = Undo { error: Some(format!("service {name} has returned to the new version")), ..undo.clone() };
         undo.restored.remove(name);
         return failed(undo);
@@ -154,13 +157,12 @@ pub(super) fn advance(
     }
 }
 
-/// Whether the spec that the undo has written was rolled back in turn. The release is last written just before that spec.
-fn has_relapsed(state: &dyn ClusterState, one: &StoredRelease, name: &str, now: Timestamp) -> bool {
-    let Some(Member { service, .. }) = Member::of(state, name, now).filter(Member::is_rolled_back) else {
-        return false;
-    };
-    let is_of_undo = |version| release::without_step(version) > one.document.meta.version.0;
-    !is_of_undo(service.spec_version) && state.tasks_of(service.id).iter().any(|task| is_of_undo(task.spec_version))
+/// A service whose restored spec has failed too, and was rolled back in turn.
+fn relapsed<'a>(state: &dyn ClusterState, apply: &'a Apply, now: Timestamp) -> Option<&'a String> {
+    apply.record.undone_versions.iter().find_map(|(name, version)| {
+        let member = Member::of(state, name, now)?;
+        (member.is_rolled_back() && member.service.spec_version == *version).then_some(name)
+    })
 }
 
 /// The next writes of an apply that undoes a release; none when it is done.

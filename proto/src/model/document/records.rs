@@ -29,6 +29,9 @@ pub struct ApplyRecord {
     /// The failed release whose earlier specs it writes, in place of targets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<u64>,
+    /// By service: the version of the spec that it replaces for that.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub undone_versions: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
