@@ -39,6 +39,8 @@ pub enum Action {
     Remove(RaftId),
     /// Remove the membership from the record of a member that was removed.
     Forget(RaftId, NodeId),
+    /// Cancel a demotion: the node that was to take over has been removed before it joined the group.
+    Reinstate(NodeId),
 }
 
 /// The members that the nodes' records require.
@@ -47,12 +49,20 @@ pub struct Wanted {
     pub members: BTreeMap<RaftId, Peer>,
     /// Demoted nodes whose record still contains a membership.
     pub leaving: BTreeMap<RaftId, NodeId>,
+    /// A promoted node has not asked for its Raft id yet.
+    pub awaits_member: bool,
 }
 
 /// The changes that the group needs, in order of urgency. Raft allows one at a time (raft dissertation, section 4.1).
 pub fn plan(wanted: &Wanted, members: &[Member]) -> Vec<Action> {
     let present: BTreeMap<RaftId, &Member> = members.iter().map(|m| (m.id, m)).collect();
-    let Wanted { members: wanted, leaving } = wanted;
+    let Wanted { members: wanted, leaving, awaits_member } = wanted;
+    // It is also empty before a leader has applied the first entry of its cluster.
+    if wanted.is_empty() {
+        let is_fit = |member: &&Member| member.voter && member.reachable != Some(false);
+        let last = members.iter().filter(is_fit).find_map(|member| leaving.get(&member.id));
+        return if *awaits_member { Vec::new() } else { last.copied().map(Action::Reinstate).into_iter().collect() };
+    }
     let forgotten = leaving.iter().filter(|(id, _)| !present.contains_key(id));
     let forgotten = forgotten.map(|(id, node)| Action::Forget(*id, *node));
     let moved = wanted.iter().filter_map(|(id, peer)| {
@@ -80,7 +90,8 @@ pub fn wanted<'a>(nodes: impl Iterator<Item = &'a Arc<Node>>) -> Wanted {
             (Some(membership), NodeRole::Worker) => {
                 wanted.leaving.insert(membership.raft_id, node.id);
             }
-            (None, NodeRole::Manager | NodeRole::Worker) => {}
+            (None, NodeRole::Manager) => wanted.awaits_member = true,
+            (None, NodeRole::Worker) => {}
         }
     }
     wanted
@@ -96,8 +107,7 @@ pub async fn run(store: Arc<Store>, raft: Raft, proposer: Arc<dyn Propose>, stop
         let actions = plan(&wanted, &executor.raft.members());
         let is_settled = actions.is_empty() && !wanted.members.is_empty();
         for action in actions {
-            // A leader without the record of any manager has not applied the first entry of its cluster yet.
-            if wanted.members.is_empty() || stop.is_cancelled() {
+            if stop.is_cancelled() {
                 break;
             }
             if let Err(error) = executor.execute(&action).await {
@@ -149,6 +159,7 @@ impl Executor {
             Action::Remove(id) if *id == raft.id() => raft.transfer_leadership(None, CATCH_UP).await,
             Action::Remove(id) => raft.remove(*id, CATCH_UP).await,
             Action::Forget(id, node) => self.forget(*id, *node).await,
+            Action::Reinstate(node) => self.reinstate(*node).await,
         }
     }
 
@@ -159,7 +170,20 @@ impl Executor {
         }
         let mut record = (*record).clone();
         record.manager = None;
-        match self.proposer.propose(Group::of(Change::update(&record))).await {
+        self.update(&record).await
+    }
+
+    async fn reinstate(&self, node: NodeId) -> Result<(), RaftError> {
+        let Some(mut record) = self.store.view().nodes().get(node).map(|record| Node::clone(record)) else {
+            return Ok(());
+        };
+        tracing::warn!(node.id = %node, "a demoted node stays a manager, because the cluster has no other");
+        record.spec.role = NodeRole::Manager;
+        self.update(&record).await
+    }
+
+    async fn update(&self, record: &Node) -> Result<(), RaftError> {
+        match self.proposer.propose(Group::of(Change::update(record))).await {
             Ok(Outcome::Applied { .. }) => Ok(()),
             Ok(Outcome::Refused(refusal)) => Err(RaftError::Refused(refusal.to_string())),
             Err(error) => Err(RaftError::Refused(error.to_string())),
@@ -180,7 +204,7 @@ mod tests {
     }
 
     fn wanted(ids: &[u64]) -> Wanted {
-        Wanted { members: ids.iter().map(|n| (*n, peer(*n))).collect(), leaving: BTreeMap::new() }
+        Wanted { members: ids.iter().map(|n| (*n, peer(*n))).collect(), ..Wanted::default() }
     }
 
     #[test]
@@ -209,5 +233,14 @@ mod tests {
         assert_eq!(plan(&demoted, &[member(1, true), member(2, true)]), [Action::Remove(2)]);
         assert_eq!(plan(&demoted, &[member(1, true)]), [Action::Forget(2, NodeId(22))]);
         assert_eq!(plan(&wanted(&[1]), &[member(1, true)]), []);
+    }
+
+    #[test]
+    fn the_last_manager_waits_for_its_successor_and_stays_if_that_is_removed() {
+        let demoted =
+            |awaits_member| Wanted { leaving: BTreeMap::from([(1, NodeId(11))]), awaits_member, ..wanted(&[]) };
+        assert_eq!(plan(&demoted(true), &[member(1, true)]), []);
+        assert_eq!(plan(&demoted(false), &[member(1, true)]), [Action::Reinstate(NodeId(11))]);
+        assert_eq!(plan(&wanted(&[]), &[member(1, true)]), []);
     }
 }

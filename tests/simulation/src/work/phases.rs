@@ -103,7 +103,7 @@ impl Client {
                 self.control.update_node(id, at, NodeSpec { availability: Availability::Active, ..spec }).await?;
                 continue;
             }
-            if spec.role == NodeRole::Manager {
+            if spec.role == NodeRole::Manager && node.manager.is_some() {
                 self.control.update_node(id, at, NodeSpec { role: NodeRole::Worker, ..spec }).await?;
             }
             self.control.remove_node(&id.to_string(), true).await?;
