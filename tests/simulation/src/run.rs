@@ -199,6 +199,9 @@ impl Run<'_> {
 
     fn stay_quiet(&mut self) -> Result<(), Failed> {
         self.complete(Phase::Rest)?;
+        if self.world.state.as_ref().is_some_and(|state| convergence::stack_waits(&self.world, state)) {
+            self.complete(Phase::GiveUp)?;
+        }
         let deadline = sys::elapsed() + CONVERGENCE;
         loop {
             self.until("idle services come to rest", convergence::is_at_rest)?;

@@ -27,6 +27,8 @@ pub struct Releases {
     started: BTreeSet<(String, String)>,
     /// When a task of the stack was last seen to fail, or a pre-deploy step to be lost, as an index of Raft.
     last_failure: u64,
+    /// Images that have run for 4 s as far as the managers knew: a silent node or a slow disk can hide a crash.
+    seemed_stable: BTreeSet<String>,
 }
 
 impl Invariant for Releases {
@@ -51,6 +53,13 @@ impl Invariant for Releases {
         if state.tasks().any(|task| task.service_name.starts_with(STACK) && has_failed(task)) {
             self.last_failure = state.index();
         }
+        let seems_stable = |task: &&Task| {
+            task.status.state == TaskState::Running
+                && task.status.reason.is_none()
+                && state.now().since(task.meta.updated_at).as_secs() >= 4
+        };
+        let of_stack = before.tasks().filter(|task| task.service_name.starts_with(STACK));
+        self.seemed_stable.extend(of_stack.filter(seems_stable).map(|task| task.spec.containers[0].image.clone()));
         for document in state.documents().named_with_prefix(&Kind::Release.path(STACK, "")) {
             let earlier = before.documents().get(document.id);
             if earlier.is_some_and(|earlier| earlier.meta.version == document.meta.version) {
@@ -85,14 +94,8 @@ impl Releases {
                 for (name, image) in written {
                     ensure!(states.iter().any(|state| has(state, name, image)), "{name} does not have {image}");
                     ensure!(self.started.contains(&(name.clone(), image.clone())), "{image} of {name} has never run");
-                    // Only a node that is silent can hide a crash.
-                    let is_hidden = |task: &Task| {
-                        task.service_name == *name
-                            && task.status.state == TaskState::Running
-                            && states[1].now().since(task.meta.updated_at).as_secs() >= 4
-                    };
                     ensure!(
-                        !image.starts_with(Program::Crashes.image()) || states[0].tasks().any(is_hidden),
+                        !image.starts_with(Program::Crashes.image()) || self.seemed_stable.contains(image),
                         "{name} crashes"
                     );
                 }

@@ -11,6 +11,7 @@ use anyhow::ensure;
 use skep_backend::Swarm;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
@@ -183,11 +184,18 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
         if is_lost(record.owner) && (wanted > 0 || state.nodes().get(record.owner).is_some()) {
             all.push(Trouble::LostVolume { volume: record.name().to_owned() });
         }
-        if record.standbys.iter().filter(|standby| !is_lost(standby.node)).count() < wanted {
+        // A user who has removed a stack expects no warning about its protection.
+        let is_removed = record.inherited.as_ref().is_some_and(|of| !has_stack(state, &of.stack));
+        if !is_removed && record.standbys.iter().filter(|standby| !is_lost(standby.node)).count() < wanted {
             all.push(Trouble::MissingStandby { volume: record.name().to_owned() });
         }
     }
     all
+}
+
+fn has_stack(state: &Observed, stack: &str) -> bool {
+    let mut services = state.services().values().filter(|service| !service.pending_delete);
+    services.any(|service| service.spec.annotations.labels.get(STACK_LABEL).is_some_and(|of| of == stack))
 }
 
 /// Whether the service needs no data that may be lost, and has no failures that a finding may still remember.

@@ -40,7 +40,7 @@ impl Invariant for UpdateParallelism {
                 task.desired == TaskState::Shutdown
                     && task.status.state == TaskState::Running
                     && before.task(task.id).is_some_and(|old| old.desired == TaskState::Running)
-                    && !has_busy_volume(before, task)
+                    && !(has_busy_volume(before, task) || has_busy_volume(after, task))
                     && node.is_some_and(|node| self.unfit.get(&node.id).is_none_or(|at| *at + DELAY < sys::elapsed()))
             };
             // A rollback returns to the version of an earlier update.

@@ -11,7 +11,7 @@ use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
 use skep_proto::model::{
-    Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Version,
+    Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Task, TaskState, Version,
 };
 use tokio::sync::oneshot;
 
@@ -35,6 +35,8 @@ pub enum Phase {
     Witness { doomed: Option<NodeId> },
     /// Removes them.
     Dismiss,
+    /// Removes the services that keep crashing because their next release waits for lost data.
+    GiveUp,
     /// Ends the schedules of backups.
     Rest,
     /// Updates a global service many times.
@@ -58,6 +60,7 @@ impl Phase {
                 Self::Recover => client.recover(&members, &homes).await,
                 Self::Witness { doomed } => client.create_witnesses(doomed).await,
                 Self::Dismiss => client.remove_witnesses().await,
+                Self::GiveUp => client.remove_failing().await,
                 Self::Rest => client.end_schedules().await,
                 Self::Churn => client.churn().await,
                 Self::Clear => client.clear().await,
@@ -164,6 +167,18 @@ impl Client {
         let state = self.control.current_state().await?;
         for service in specs::WITNESSES.iter().chain([&specs::DOOMED]).filter_map(|name| state.service_named(name)) {
             self.control.remove_service(&service.id.to_string()).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_failing(&mut self) -> Result<(), ControlError> {
+        let state = self.control.current_state().await?;
+        let fails = |task: &Task| task.desired <= TaskState::Running && Program::BAD.contains(&Program::of(&task.spec));
+        for service in state.services().iter().filter(|service| service.spec.annotations.name.starts_with(specs::STACK))
+        {
+            if state.tasks_of(service.id).iter().any(fails) {
+                self.control.remove_service(&service.id.to_string()).await?;
+            }
         }
         Ok(())
     }
