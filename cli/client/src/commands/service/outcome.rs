@@ -114,7 +114,11 @@ mod tests {
 
     #[test]
     fn a_command_that_exits_with_0_is_explained_if_it_is_restarted() {
-        let explain = |condition| early_exit(&service(json!({"Condition": condition})), &[&task("complete", 1, 0)]);
+        let explain = |condition| {
+            let mut replicated = service(json!({"Condition": condition}));
+            replicated.spec.mode.replicated_job = None;
+            early_exit(&replicated, &[&task("complete", 1, 0)])
+        };
         assert_eq!(["any", "none"].map(|condition| explain(condition).is_some()), [true, false]);
     }
 }
