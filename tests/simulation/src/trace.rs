@@ -93,7 +93,7 @@ pub fn fault(text: impl Display) {
     TRACE.with_borrow_mut(|trace| trace.report.faults += 1);
 }
 
-/// Prints the nodes, services and tasks that differ between two versions of the state, if the trace is printed.
+/// Prints the objects that differ between two versions of the state, if the trace is printed.
 pub fn changes(before: &State, after: &State) {
     if !TRACE.with_borrow(|trace| trace.is_printed) {
         return;
@@ -124,7 +124,15 @@ fn summary(state: &State) -> BTreeMap<String, String> {
         let states = format!("{:?}/{desired:?} {:.200}", status.state, status.error());
         (id.to_string(), format!("task {service_name}.{slot} v{spec_version} on {node} {states}"))
     });
-    nodes.chain(services).chain(tasks).collect()
+    let volumes = state
+        .volumes()
+        .values()
+        .map(|one| (one.id.to_string(), format!("volume {} v{}", one.name(), one.meta.version.0)));
+    let documents = state
+        .documents()
+        .values()
+        .map(|one| (one.id.to_string(), format!("document {} v{}", one.path, one.meta.version.0)));
+    nodes.chain(services).chain(tasks).chain(volumes).chain(documents).collect()
 }
 
 pub fn reach(situation: Situation) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 use serde_json::json;
+use skep_proto::labels::BACKUP_LABEL;
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{Restore, Work};
@@ -19,6 +20,13 @@ use crate::machine::lock;
 pub const PROTECTED: &str = "shop";
 
 impl Client {
+    /// Even a yearly backup is tried again every few minutes after a failure.
+    pub(super) async fn end_stack_schedule(&self) -> Result<(), StackError> {
+        let Some(mut policy) = self.control.state().policy(PROTECTED)? else { return Ok(()) };
+        policy.settings.insert(BACKUP_LABEL.into(), "never".into());
+        protection::set_policy(&*self.control, Some(PROTECTED), policy).await
+    }
+
     pub(super) async fn protect_stack(&mut self) -> Result<(), StackError> {
         if !self.control.state().nodes().iter().all(|node| node.supports(Feature::StackProtection)) {
             return Ok(());

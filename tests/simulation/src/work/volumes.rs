@@ -62,7 +62,7 @@ impl Client {
         for record in self.control.state().volumes().iter().filter(|record| !record.protection().schedule.is_empty()) {
             self.control.protect()?.set_volume(record.name(), [(BACKUP_LABEL.into(), String::new())].into()).await?;
         }
-        Ok(())
+        self.end_stack_schedule().await.map_err(super::stacks::refusal)
     }
 
     /// Nobody says that a node is off, so only a lease permits a failover.
