@@ -75,6 +75,7 @@ fn services_are_objects_of_their_own() {
     let sticky = cluster.sh("client", &many("sticky.shop.svc:8080")).expect("it runs");
     assert!(BTreeSet::from_iter(sticky.lines()).len() == 1 && !sticky.contains("closed"), "{sticky}");
     cluster.prints("client", &get("admin.shop:8080"), "admin");
+    cluster.prints("client", &get("site.shop:9000"), "closed");
     cluster.prints("client", &get("other.shop:8080"), "admin");
     cluster.prints("client", &get("site:8080"), "closed");
     cluster.prints("-n shop db-0", &get("admin:8080"), "admin");
