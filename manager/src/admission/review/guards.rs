@@ -34,12 +34,9 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
     review.faults.extend(added().filter(has_new_server).find_map(|route| unanswered(route, state)));
     let filters = added().filter_map(|route| route.filters.as_deref());
     let headers = filters.flat_map(|own| own.request_headers.iter().chain(&own.response_headers));
-    review.warnings.extend(headers.filter_map(|header| {
-        let variable = header.unknown_variable()?;
-        Some(format!(
-            "service {name}: the header {} has the unknown variable ${variable}, which is sent as text",
-            header.name
-        ))
+    // The variable is not named: it may be part of a password, and warnings are stored with the release.
+    review.warnings.extend(headers.filter(|header| header.has_unknown_variable()).map(|header| {
+        format!("service {name}: the header {} has an unknown variable, which is sent as text", header.name)
     }));
     let is_new_site =
         |route: &&Route| is_plain_at_first(route, state) && old.iter().all(|known| known.host != route.host);

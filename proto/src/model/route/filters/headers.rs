@@ -40,9 +40,9 @@ impl Header {
         value
     }
 
-    /// The first name in the value that looks like a variable of nginx, and is none here.
-    pub fn unknown_variable(&self) -> Option<&str> {
-        self.value.split('$').skip(1).map(|part| split_name(part).0).find(|name| {
+    /// Whether the value has what looks like a variable of nginx, and is none here.
+    pub fn has_unknown_variable(&self) -> bool {
+        self.value.split('$').skip(1).map(|part| split_name(part).0).any(|name| {
             name.len() > 2
                 && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
                 && variable(name, &Variables::default(), [0; 4].into()).is_none()
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn a_password_is_no_unknown_variable() {
-        let is_unknown = |line| parse(line).unwrap()[0].unknown_variable().is_some();
+        let is_unknown = |line| parse(line).unwrap()[0].has_unknown_variable();
         assert_eq!(["A: $request_id", "A: $remote_addr $host", "A: $2y$05$aB3"].map(is_unknown), [true, false, false]);
     }
 }
