@@ -377,7 +377,7 @@ pub struct Created {
 
 pub enum FileAnswer {
     Entries(Vec<FileEntry>),
-    /// As of [`Engine::read_files`]. A folder has the name `.`. True if a container may change it meanwhile.
+    /// Like [`Engine::read_files`]; a folder is named `.`. The flag is set if a running container can write to it.
     Archive(PathStat, Archive, bool),
     Done,
 }

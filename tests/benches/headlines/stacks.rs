@@ -29,7 +29,7 @@ fn deploy(engine: &Engine, dir: &Path, version: &str) -> f64 {
     let (mut command, site) = (client(engine, dir), format!("{}:{PORT}", engine.address()));
     let began = Instant::now();
     std::thread::scope(|scope| {
-        // An apply goes on to watch its release.
+        // `skep apply` keeps running after the site answers.
         scope.spawn(|| succeed(command.args(arguments)));
         until("the site answers", Duration::from_millis(2), || match http(&site, "/") {
             Ok(body) if body.contains(version) => Ok(()),
