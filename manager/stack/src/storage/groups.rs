@@ -204,7 +204,7 @@ impl Project<'_> {
         // A home that is no longer needed stays, so that a move is no change of the services.
         let is_at_home =
             |name: &&String| self.copies.get(*name).is_some_and(|nodes| nodes.iter().all(|one| Some(*one) == node));
-        let needs_home = !volumes.iter().all(is_at_home);
+        let needs_home = !volumes.iter().all(is_at_home) && !self.is_left_to_scheduler(group);
         let mut is_news = false;
         for position in &group.members {
             let member = &mut self.members[*position];
@@ -223,6 +223,17 @@ impl Project<'_> {
         if is_news {
             self.result.notes.extend(self.describe(group, node));
         }
+    }
+
+    /// Whether a deployed group has just one volume, of which several nodes report copies. The scheduler chooses among
+    /// them without regard to a home.
+    fn is_left_to_scheduler(&self, group: &Group) -> bool {
+        let [Tie { storage: Shared::Volume(name), users }] = &group.ties[..] else { return false };
+        let has_it = |user: &usize| self.members[*user].record().is_some_and(|record| record.volumes.contains(name));
+        group.allowed.is_none()
+            && self.copies.get(name).is_some_and(|nodes| nodes.len() > 1)
+            && users.iter().all(has_it)
+            && self.is_unchanged(group)
     }
 
     /// What limits its nodes.

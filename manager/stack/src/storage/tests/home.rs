@@ -25,6 +25,16 @@ fn new_data_and_the_hosts_network_go_where_the_stack_has_data() {
 }
 
 #[test]
+fn a_copy_that_is_reported_after_the_apply_changes_no_service() {
+    let (mut site, services) = (Site::new(), ["db: volumes: ['v:/v']"]);
+    for node in ["w1", "w2"] {
+        site.put_volume(node, "demo_v");
+        site.apply(&services, "v: ").unwrap();
+    }
+    assert_eq!(site.changes, 0, "{}", site.text);
+}
+
+#[test]
 fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
     let (mut site, services) = (Site::new(), ["a: gpus: all, volumes: ['v:/v']", "b: volumes: ['v:/v']"]);
     for node in &mut site.fake.nodes {
