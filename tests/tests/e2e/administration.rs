@@ -1,5 +1,7 @@
 //! Changes to node roles, cluster settings, keys and certificates while tasks run.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, ensure};
 use skep_tests::{Lab, eventually, host};
 
@@ -389,7 +391,14 @@ fn a_new_root_reaches_every_node_also_one_that_was_down_and_nothing_is_cut() {
     assert_ne!((root(), token()), (second_root, second_token));
     lab.wait_for_running("m1", "web", 4);
     // w2 may route to the departed node's task until its session delivers the update.
-    eventually("w2 answers", || lab.http("w2", 8080, "/health").map(drop));
+    for node in ["m1", "m2", "w1", "w2"] {
+        eventually(&format!("all tasks answer through {node}"), || {
+            let answers = (0..24).map(|_| lab.http(node, 8080, "/")).collect::<anyhow::Result<String>>()?;
+            let hosts: BTreeSet<&str> = answers.lines().filter(|line| line.starts_with("Hostname: ")).collect();
+            ensure!(hosts.len() == 4, "{hosts:?}");
+            Ok(())
+        });
+    }
     // Credentials issued under the new root alone still work after restarts.
     restart(&lab, "m2");
     restart(&lab, "w2");
