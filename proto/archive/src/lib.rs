@@ -16,6 +16,8 @@ mod stream;
 pub mod unpack;
 mod upload;
 mod walk;
+#[cfg(target_os = "linux")]
+mod write_behind;
 mod writer;
 
 pub use context::pack_context;
@@ -32,6 +34,8 @@ pub use unpack::extract;
 pub use unpack::{ArchiveError, Extract, Limits};
 pub use upload::{Upload, UploadReader, feed};
 pub use walk::Walk;
+#[cfg(target_os = "linux")]
+pub use write_behind::write_behind;
 pub use writer::TarWriter;
 
 /// Limit on a path in bytes: Linux accepts no longer one in a call (`PATH_MAX`).

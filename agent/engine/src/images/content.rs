@@ -13,6 +13,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use skep_archive::write_behind;
 use skep_proto::digest::{Digest, Hasher};
 
 use super::document::{OCI_GZIP_LAYER, OCI_LAYER, OCI_ZSTD_LAYER};
@@ -212,6 +213,7 @@ impl Spool {
 impl Write for Spool {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let n = self.file.write(bytes)?;
+        write_behind(&self.file, self.written, n);
         self.hasher.update(&bytes[..n]);
         self.written += n as u64;
         Ok(n)
@@ -248,6 +250,7 @@ impl Partial {
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), ImageError> {
         self.file.write_all(bytes).map_err(|e| ImageError::io("write", &self.path, e))?;
+        write_behind(&self.file, self.written, bytes.len());
         self.hasher.update(bytes);
         self.written += bytes.len() as u64;
         Ok(())

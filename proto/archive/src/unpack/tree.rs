@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use super::tarstream::{Entry, Kind, TarStream};
 use super::{ArchiveError, shown};
 use crate::remove::remove_tree_at;
+use crate::write_behind;
 
 /// Limit on open parents. Archives list a tree depth first, so few are enough.
 const MAX_OPEN: usize = 64;
@@ -96,6 +97,7 @@ impl Tree {
             let want = usize::try_from(left).unwrap_or(usize::MAX).min(self.buffer.len());
             content.read_exact(&mut self.buffer[..want])?;
             write_all(&file, &self.buffer[..want], None).map_err(|e| failed(&entry.path, e))?;
+            write_behind(&file, entry.size - left, want);
             left -= want as u64;
         }
         set_file_metadata(&file, entry)
