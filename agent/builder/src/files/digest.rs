@@ -1,12 +1,15 @@
 //! Digests of files as the build's cache compares them: everything that a layer keeps, but not the times.
 
 use std::collections::HashMap;
+use std::fs::File;
 use std::hash::Hash;
 use std::io::{self, Read};
 
+use rustix::fs::Stat;
 use skep_archive::unpack::Kind;
 use skep_archive::{ArchiveError, Node};
 
+use super::in_order::InOrder;
 use super::known::KnownFiles;
 use super::sources::{Filter, Source};
 
@@ -14,6 +17,8 @@ use super::sources::{Filter, Source};
 const FORMAT: &str = "skep.build.2";
 /// Bytes that are read at once.
 const BUFFER: usize = 128 << 10;
+/// Files of this size are worth a thread.
+const LARGE: u64 = 1 << 20;
 
 /// A digest of several values in their order.
 #[derive(Debug, Clone)]
@@ -85,24 +90,26 @@ pub fn digest(
     known: Option<&KnownFiles>,
     go_on: &dyn Fn() -> io::Result<()>,
 ) -> Result<String, ArchiveError> {
-    let mut hasher =
-        Hasher { made: Fingerprint::new("files"), with_owner, known, links: HashMap::new(), buffer: vec![0; BUFFER] };
-    for source in sources {
-        if filter.excludes(source, b"") && !source.node.is_dir() {
-            continue;
+    std::thread::scope(|scope| {
+        let made = InOrder::new(Fingerprint::new("files"), scope);
+        let mut hasher = Hasher { made, with_owner, known, links: HashMap::new(), buffer: vec![0; BUFFER] };
+        for source in sources {
+            if filter.excludes(source, b"") && !source.node.is_dir() {
+                continue;
+            }
+            // The name counts: it becomes that of the copy.
+            hasher.made.add(&source.kept);
+            hasher.add(&source.node, b"")?;
+            if source.node.is_dir() {
+                filter.walk(source, go_on, |node, path| hasher.add(node, path))?;
+            }
         }
-        // The name counts: it becomes that of the copy.
-        hasher.made.add(&source.kept);
-        hasher.add(&source.node, b"")?;
-        if source.node.is_dir() {
-            filter.walk(source, go_on, |node, path| hasher.add(node, path))?;
-        }
-    }
-    Ok(hasher.made.finish())
+        Ok(hasher.made.finish()?)
+    })
 }
 
-struct Hasher<'a> {
-    made: Fingerprint,
+struct Hasher<'a, 'env> {
+    made: InOrder<'a, 'env>,
     /// The owner is copied, too.
     with_owner: bool,
     known: Option<&'a KnownFiles>,
@@ -111,8 +118,9 @@ struct Hasher<'a> {
     buffer: Vec<u8>,
 }
 
-impl Hasher<'_> {
+impl Hasher<'_, '_> {
     fn add(&mut self, node: &Node, path: &[u8]) -> Result<(), ArchiveError> {
+        self.made.collect_finished()?;
         let Some(entry) = node.entry(path.to_vec())? else { return Ok(()) };
         let owner = if self.with_owner { (entry.uid, entry.gid) } else { (0, 0) };
         let metadata = format!("{:?} {:o} {owner:?} {:?} {}", entry.kind, entry.mode, entry.device, entry.size);
@@ -131,31 +139,37 @@ impl Hasher<'_> {
         if entry.kind != Kind::File || entry.size == 0 {
             return Ok(());
         }
-        let digest = match self.known {
-            Some(known) => known.digest(node.stat(), || self.read(node))?,
-            None => self.read(node)?,
-        };
-        self.made.add(hex::encode(digest).as_bytes());
+        let (known, stat) = (self.known, *node.stat());
+        if entry.size >= LARGE {
+            let file = node.read()?;
+            self.made.spawn(move || content(known, &stat, || read(file, &mut vec![0; BUFFER])))?;
+        } else {
+            let digest = content(known, &stat, || read(node.read()?, &mut self.buffer))?;
+            self.made.add(digest.as_bytes());
+        }
         Ok(())
     }
+}
 
-    /// The digest of a file's content.
-    fn read(&mut self, node: &Node) -> Result<[u8; 32], ArchiveError> {
-        let mut file = node.read()?;
-        let mut content = Fingerprint::new("content");
-        loop {
-            match file.read(&mut self.buffer) {
-                Ok(0) => break,
-                Ok(n) => {
-                    use sha2::Digest as _;
-                    content.0.update(&self.buffer[..n]);
-                }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error.into()),
-            }
+/// The digest of a file's content; `read` computes it unless it is known.
+fn content(known: Option<&KnownFiles>, stat: &Stat, read: impl FnOnce() -> io::Result<[u8; 32]>) -> io::Result<String> {
+    let digest = match known {
+        Some(known) => known.digest(stat, read)?,
+        None => read()?,
+    };
+    Ok(hex::encode(digest))
+}
+
+fn read(mut file: File, buffer: &mut [u8]) -> io::Result<[u8; 32]> {
+    use sha2::Digest as _;
+    let mut content = Fingerprint::new("content").0;
+    loop {
+        match file.read(buffer) {
+            Ok(0) => return Ok(content.finalize().into()),
+            Ok(n) => content.update(&buffer[..n]),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
-        use sha2::Digest as _;
-        Ok(content.0.finalize().into())
     }
 }
 
@@ -194,5 +208,15 @@ mod tests {
         let renamed = of(root.path(), "d");
         let all = [&first, &executable, &changed, &renamed];
         assert!((0..4).all(|a| (0..a).all(|b| all[a] != all[b])), "{all:?}");
+    }
+
+    #[test]
+    fn the_last_byte_of_a_large_file_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let [first, changed, again] = ["a", "b", "a"].map(|last| {
+            fs::write(root.path().join("large"), "x".repeat(LARGE.try_into().unwrap()) + last).unwrap();
+            of(root.path(), "large")
+        });
+        assert!(first != changed && first == again);
     }
 }

@@ -8,6 +8,7 @@ mod git;
 mod git_branch;
 mod git_command;
 mod git_lfs;
+mod in_order;
 mod known;
 mod mode;
 mod mounted;
