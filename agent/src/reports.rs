@@ -22,6 +22,9 @@ pub const GATHER: Duration = Duration::from_millis(10);
 const LINGER: Duration = Duration::from_secs(1);
 /// A status that the managers do not confirm is sent again after this time.
 const RESEND: Duration = Duration::from_secs(5);
+/// The statuses of pods are repeated this long after a session began. They have no order within a state, so one that
+/// the previous manager was still proposing may have replaced a newer one.
+const REPEAT: Duration = Duration::from_secs(60);
 /// Limit of statuses in one message, which may have 4 MiB. A status has up to 26 KiB.
 const BATCH: usize = 128;
 
@@ -41,6 +44,8 @@ struct Inner {
     known: BTreeMap<TaskId, TaskState>,
     /// When the latest message was made.
     taken: Option<Instant>,
+    /// See [`REPEAT`].
+    repeat_at: Option<Instant>,
 }
 
 struct Entry {
@@ -52,6 +57,14 @@ struct Entry {
 }
 
 impl Inner {
+    fn repeat_pods(&mut self, now: Instant) {
+        for entry in self.entries.values_mut() {
+            if entry.report.status.pod.is_some() && !entry.report.status.state.is_terminal() {
+                (entry.due, entry.sent) = (Some(now), false);
+            }
+        }
+    }
+
     fn knows(&self, report: &StatusReport) -> bool {
         self.known.get(&report.task).is_some_and(|known| *known >= report.status.state)
     }
@@ -120,7 +133,9 @@ impl Reports {
     /// A session began. Its manager has none of the volatile data and may lack the latest statuses.
     pub fn session_began(&self) {
         let now = Instant::now();
-        for entry in self.inner().entries.values_mut() {
+        let mut inner = self.inner();
+        inner.repeat_at = Some(now + REPEAT);
+        for entry in inner.entries.values_mut() {
             let is_live = !entry.report.status.state.is_terminal();
             if entry.due.is_some() || is_live {
                 entry.due = Some(now);
@@ -186,7 +201,10 @@ impl Reports {
     /// next.
     fn take(&self, now: Instant) -> (Vec<StatusReport>, Option<Instant>) {
         let mut inner = self.inner();
-        let next = inner.entries.values().filter_map(|entry| entry.due).min();
+        if inner.repeat_at.take_if(|at| *at <= now).is_some() {
+            inner.repeat_pods(now);
+        }
+        let next = inner.entries.values().filter_map(|entry| entry.due).chain(inner.repeat_at).min();
         if next.is_none_or(|at| at > now) {
             return (Vec::new(), next);
         }
@@ -227,6 +245,8 @@ fn is_brief(state: TaskState) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::model::status::{PodContainerStatus, PodPhase, PodStatus, Reason};
+
     use super::*;
     use crate::test_support::{report, scratch_state};
 
@@ -248,7 +268,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn statuses_with_long_texts_fit_into_a_message() {
         use skep_proto::model::session::AgentMessage;
-        use skep_proto::model::status::{PodContainerStatus, PodPhase, PodStatus, Reason};
         use skep_wire::convert::{decode, encode};
         let reports = Reports::new(scratch_state(), []);
         for task in 0..1000 {
@@ -314,5 +333,21 @@ mod tests {
         // The first assignments may arrive before any status is sent.
         reports.acknowledge(TaskId(1), TaskState::Running);
         assert_eq!(reports.next().await, [report(1, TaskState::Running), report(3, TaskState::Failed)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_status_of_a_pod_is_repeated_once_in_each_session() {
+        let reports = Reports::new(scratch_state(), []);
+        let mut pod = report(1, TaskState::Running);
+        pod.status.pod = Some(PodStatus { phase: PodPhase::Ready, containers: Vec::new() });
+        for known in [pod.clone(), report(2, TaskState::Running)] {
+            reports.acknowledge(known.task, TaskState::Running);
+            reports.remember(known);
+        }
+        let began = Instant::now();
+        reports.session_began();
+        assert_eq!(reports.next().await.len(), 2);
+        assert_eq!((reports.next().await, began.elapsed()), (vec![pod], REPEAT));
+        assert!(tokio::time::timeout(REPEAT * 10, reports.next()).await.is_err());
     }
 }
