@@ -79,7 +79,7 @@ fn check(spec: &NetworkSpec) -> Result<(), ControlError> {
     if !spec.ipam.is_empty() {
         return invalid(
             "the routing mesh has no subnet of its own: its links use addresses of the range that \
-            swarm init --infra-subnet names; omit --subnet, --gateway and --ip-range",
+            the daemon's --infra-subnet names; omit --subnet, --gateway and --ip-range",
         );
     }
     Ok(())

@@ -6,7 +6,7 @@
 //! ```
 //! A workload becomes a service, and its pod template the service's task. A Service becomes names, a virtual address
 //! and published ports of the workloads that it selects. A key without an equivalent is a problem, or a warning if
-//! ignoring it has no noticeable effect; `docs/reference/kubernetes.md` lists them all.
+//! ignoring it has no noticeable effect.
 
 mod absent;
 mod autoscaler;

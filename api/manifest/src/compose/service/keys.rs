@@ -37,7 +37,7 @@ pub const REFUSED: &[(&str, &str)] = &[
     ),
     ("runtime", "the node chooses the runtime: remove it"),
     ("storage_opt", "limits of the writable layer are not supported by skep yet: remove it"),
-    ("use_api_socket", "mount the socket under volumes, on managers only (placement.constraints)"),
+    ("use_api_socket", "mount the socket under volumes"),
     ("userns_mode", ONLY_APPLY),
     ("uts", ONLY_APPLY),
     ("volumes_from", "declare a volume under volumes and mount it in both services"),
