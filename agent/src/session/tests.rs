@@ -7,7 +7,9 @@ use hyper::{Request, Response, StatusCode};
 use rand::SeedableRng;
 use redb::Database;
 use skep_io::thread::Workers;
-use skep_proto::model::{TaskId, TaskState};
+use skep_proto::model::session::AssignmentChange;
+use skep_proto::model::view::Peer;
+use skep_proto::model::{NodeId, TaskId, TaskState};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::fake::{FakeManagers, peers};
@@ -106,6 +108,14 @@ impl World {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         panic!("never: {what}");
+    }
+
+    async fn add_peer(&self, id: u8) {
+        let (node, data_path) = (NodeId(id.into()), vec![address(id).ip()]);
+        let peer = Peer { node, index: 1, data_path, wireguard: None, ipv4_only: false, serves_api: false };
+        let (index, changes) = (self.managers.inner().index, vec![AssignmentChange::PutPeer(peer)]);
+        let set = Assignments { index, changes, ..Assignments::default() };
+        self.agent.as_ref().unwrap().desired().apply(set).await.unwrap();
     }
 
     fn status(&self) -> SessionStatus {
@@ -228,6 +238,17 @@ async fn managers_of_a_session_are_tried_after_a_restart() {
     world.crash().await;
     world.start();
     world.eventually("asked", |w| w.status().manager == Some(address(6))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_shutdown_a_new_manager_is_found_among_the_other_nodes() {
+    let mut world = world();
+    world.eventually("session", |w| w.status().manager.is_some()).await;
+    world.add_peer(9).await;
+    world.suspend().await;
+    world.managers.change(|inner| inner.down.extend([address(1), address(2)]));
+    world.start();
+    world.eventually("session with the peer", |w| w.status().manager == Some(address(9))).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -400,9 +421,6 @@ impl Network for SlowNetwork {
 
 #[tokio::test(start_paused = true)]
 async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
-    use skep_proto::model::session::AssignmentChange;
-    use skep_proto::model::view::Peer;
-
     let world = World::new(Duration::ZERO);
     world.eventually("session", |w| w.status().manager.is_some()).await;
     let network = Arc::new(SlowNetwork(std::sync::Mutex::new((3, Vec::new()))));
@@ -415,22 +433,7 @@ async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
         cancel.clone(),
     ));
     for id in 1..=50 {
-        let peer = Peer {
-            node: skep_proto::model::NodeId(id),
-            index: 1,
-            data_path: Vec::new(),
-            wireguard: None,
-            ipv4_only: false,
-            serves_api: false,
-        };
-        let index = world.managers.inner().index;
-        let set = Assignments {
-            index,
-            complete: false,
-            changes: vec![AssignmentChange::PutPeer(peer)],
-            ..Assignments::default()
-        };
-        desired.apply(set).await.unwrap();
+        world.add_peer(id).await;
     }
     world.eventually("applied", |_| network.0.lock().unwrap().1.last() == Some(&desired.view())).await;
     assert_eq!(desired.view().peers.len(), 50);

@@ -293,6 +293,8 @@ impl AssignmentSet {
         let mut writes = Vec::new();
         let nothing = Assignments { index: self.index, complete: true, ..Assignments::default() };
         self.apply_complete(&nothing, &mut writes);
+        // After a reboot or an interrupted leave, the agent may have to search for a manager among them.
+        writes.retain(|write| !matches!(write, Write::Clear(Table::Peers)));
         writes
     }
 
