@@ -19,7 +19,7 @@ use skep_operations::Backend;
 use skep_plan::Wanted;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::feature::Feature;
-use skep_proto::model::stack::release::Release;
+use skep_proto::model::stack::release::{Release, State};
 use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision, Remarks};
@@ -286,7 +286,10 @@ impl Stacks {
                 if state.managers_support(Feature::Stacks) { Vec::new() } else { release::plan(state, &stack, now).0 };
             Ok((ReleaseStatus::of(state, &StoredRelease { document, release }, now), steps))
         });
-        let (status, steps) = read.await?;
+        let (mut status, steps) = read.await?;
+        if let (State::Succeeded, Some(backend)) = (&status.state, &self.backend) {
+            release::ports::note_dead_routes(backend, &*self.control.state(), &mut status.services).await;
+        }
         if let Some(Step::Put(draft)) = steps.into_iter().next() {
             match self.control.put_document(draft.into_document()).await {
                 Ok(_) | Err(ControlError::OutOfSequence) => {}

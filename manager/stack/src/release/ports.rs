@@ -2,17 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_plan::{Refusal, Wanted};
 use skep_proto::model::feature::Feature;
+use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState, route};
 
+use super::ServiceStatus;
 use crate::record::{Object, Target};
 use crate::takeover::Takeover;
+
+/// How long a silent node may keep a verdict from its client.
+const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes.
 pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Takeover, targets: &mut [Target]) {
@@ -68,6 +74,36 @@ pub async fn misdirected(backend: &Backend, state: &dyn ClusterState, wanted: &W
     moved.into_iter().filter_map(refusal).collect()
 }
 
+/// Notes the routes that lead to a closed port. A release succeeds with one if it keeps the tasks, or they are healthy.
+pub async fn note_dead_routes(backend: &Backend, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
+    let mut routed = Vec::new();
+    for status in services {
+        if let Some(service) = state.service_named(&status.name)
+            && status.is_ready()
+            && AwaitedPorts::of(&service.spec, false).is_some()
+        {
+            routed.push((service, status));
+        }
+    }
+    let ids = Vec::from_iter(routed.iter().map(|(service, _)| service.id));
+    let open = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, listening(backend, state, ids)).await.unwrap_or_default();
+    for (service, status) in routed {
+        status.trouble = open.get(&service.id).and_then(|open| dead_route(&service.spec, open)).unwrap_or_default();
+    }
+}
+
+/// `None` without any open port: the program may listen on one address only.
+pub(super) fn dead_route(spec: &ServiceSpec, open: &BTreeSet<u16>) -> Option<String> {
+    if open.is_empty() {
+        return None;
+    }
+    let routes = route::of(&spec.annotations.labels);
+    let dead = routes.iter().find(|route| route.redirect_to.is_empty() && !open.contains(&route.port))?;
+    let choices = Vec::from_iter(open.iter().map(|port| format!("`-> {port}`"))).join(" or ");
+    let (address, port) = (dead.address(), dead.port);
+    Some(format!("but the route {address} leads to port {port}, where nothing listens: end the route with {choices}"))
+}
+
 /// The old and the new port of each route that gets another.
 fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
     let ports = |spec: &ServiceSpec| {
@@ -82,7 +118,7 @@ fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
         .collect()
 }
 
-/// The ports of the oldest running task of each service whose node answers.
+/// The ports of the oldest running task of each service that is to stay, and whose node answers.
 async fn listening(
     backend: &Backend,
     state: &dyn ClusterState,
@@ -90,7 +126,9 @@ async fn listening(
 ) -> BTreeMap<ServiceId, BTreeSet<u16>> {
     let can_answer = |task: &Task| {
         let node = task.node.and_then(|id| state.node(id));
-        task.status.state == TaskState::Running && node.is_some_and(|node| node.state == NodeState::Ready)
+        task.status.state == TaskState::Running
+            && task.desired <= TaskState::Complete
+            && node.is_some_and(|node| node.state == NodeState::Ready)
     };
     let oldest = |id| state.tasks_of(id).into_iter().filter(can_answer).min_by_key(|task| task.meta.created_at);
     let tasks = BTreeMap::from_iter(

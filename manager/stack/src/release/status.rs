@@ -32,7 +32,7 @@ pub struct ServiceStatus {
     pub is_scheduled: bool,
     /// Docker's word for the state of its update.
     pub update: String,
-    /// The error of a task, or what the service waits for.
+    /// The error of a task, what the service waits for, or a route to a closed port.
     pub trouble: String,
     /// The id of the task that failed last, unless another one runs in its slot.
     pub failed: Option<String>,

@@ -172,6 +172,21 @@ fn an_update_awaits_the_published_ports_that_accepted() {
 }
 
 #[test]
+fn a_route_to_a_closed_port_is_shown_with_the_open_one() {
+    let note = |route: &str, open: &[u16]| {
+        let request = Fake::default().request(&format!("services: {{a: {{image: x, x-route: {route}}}}}"));
+        ports::dead_route(&request.wanted.services["demo_a"], &open.iter().copied().collect())
+    };
+    assert_eq!(
+        note("a.test", &[8080]).unwrap(),
+        "but the route a.test leads to port 80, where nothing listens: end the route with `-> 8080`"
+    );
+    assert_eq!(note("a.test", &[]), None);
+    assert_eq!(note("'a.test -> 8080'", &[8080, 9090]), None);
+    assert_eq!(note("{host: a.test, redirect-to: 'https://b.test'}", &[8080]), None);
+}
+
+#[test]
 fn a_first_release_stays_and_a_worker_that_is_never_restarted_returns() {
     let mut fake = cluster("web=x:1 worker=crashes");
     assert_eq!((&*running(&fake), states(&fake)), ("web=x:1 worker=crashes", vec!["failed"]));
