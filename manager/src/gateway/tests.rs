@@ -91,7 +91,7 @@ fn the_gateway_and_a_published_port_exclude_each_other_in_either_order() {
     let (proxy, site) = (world.add_site("proxy", ""), world.add_site("site", ""));
     world.try_change(proxy, publish(443)).unwrap();
     let refusal = world.try_change(site, label("skep.route", HOST)).unwrap_err();
-    assert!(refusal.contains("service proxy cannot both have port 443"), "{refusal}");
+    assert!(refusal.contains("service proxy cannot both have port 443: remove that published port"), "{refusal}");
     world.try_change(proxy, publish(8443)).unwrap();
     world.try_change(site, label("skep.route", HOST)).unwrap();
     assert!(world.try_change(proxy, publish(80)).unwrap_err().contains("port 80"));

@@ -160,7 +160,8 @@ fn check_ports<'a>(settings: &GatewaySettings, services: impl Iterator<Item = &'
 
 pub fn gateway_conflict(service: &str, port: u16) -> String {
     format!(
-        "the gateway for routes and service {service} cannot both have port {port}: give the service a route or \
-         another port, or move the gateway (skep gateway update --http-port … --https-port …)"
+        "the gateway for routes and service {service} cannot both have port {port}: remove that published port \
+         (a service with a route needs none), publish another, or move the gateway \
+         (skep gateway update --http-port … --https-port …)"
     )
 }
