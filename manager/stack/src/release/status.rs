@@ -7,7 +7,7 @@ use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
-use skep_proto::model::status::Reason;
+use skep_proto::model::status::{PodPhase, Reason};
 use skep_proto::model::{ContainerId, Task, TaskState, Timestamp};
 
 use super::StoredRelease;
@@ -42,10 +42,18 @@ pub struct ServiceStatus {
 impl ReleaseStatus {
     pub(crate) fn of(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Self {
         let members = one.release.services.keys().filter_map(|name| Member::of(state, name, now));
+        let show = |member: Member| {
+            let mut status = ServiceStatus::of(state, &member);
+            if one.release.state == State::Running && !member.is_ready() {
+                let trouble = activity(state, &member).unwrap_or(&status.trouble);
+                status.trouble = with_old_tasks(old_tasks(state, &member), trouble);
+            }
+            status
+        };
         Self {
             state: one.release.state.clone(),
             is_serving: one.is_serving(state, now),
-            services: members.map(|member| ServiceStatus::of(state, &member)).collect(),
+            services: members.map(show).collect(),
         }
     }
 }
@@ -86,6 +94,39 @@ impl ServiceStatus {
         let trouble = if self.trouble.is_empty() { String::new() } else { format!(", {}", self.trouble) };
         format!("{}/{} tasks {what}{trouble}", self.ready, self.wanted)
     }
+}
+
+/// What a task does at present. Unlike [`trouble`], it is no part of a verdict, which outlasts the task.
+fn activity(state: &dyn ClusterState, member: &Member) -> Option<&'static str> {
+    let task = state.task(member.rollout.failed.or(member.rollout.waiting)?)?;
+    let is_up = task.in_place().is_some_and(|status| status.phase == PodPhase::Unready);
+    match task.status.reason {
+        Some(Reason::Unhealthy { .. }) if is_up => Some("its container keeps running, but is not healthy yet"),
+        None if task.status.state == TaskState::Preparing => Some("its node fetches the image or prepares mounts"),
+        _ => None,
+    }
+}
+
+/// How many tasks of earlier specs serve during an update.
+fn old_tasks(state: &dyn ClusterState, member: &Member) -> usize {
+    if member.update() != Some(UpdateState::Updating) {
+        return 0;
+    }
+    let serves = |task: &&Task| {
+        // A pre-deploy step has a greater version than any spec.
+        task.spec_version < member.service.spec_version && task.desired == TaskState::Running && task.is_ready()
+    };
+    state.tasks_of(member.service.id).iter().filter(serves).count()
+}
+
+/// The trouble comes last, since clients append a line of the log.
+pub(super) fn with_old_tasks(count: usize, trouble: &str) -> String {
+    let old = match count {
+        0 => return trouble.to_owned(),
+        1 => "1 old task still runs".to_owned(),
+        _ => format!("{count} old tasks still run"),
+    };
+    if trouble.is_empty() { old } else { format!("{old}; new version: {trouble}") }
 }
 
 fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {

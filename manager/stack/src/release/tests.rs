@@ -187,6 +187,13 @@ fn a_route_to_a_closed_port_is_shown_with_the_open_one() {
 }
 
 #[test]
+fn the_progress_of_an_update_counts_the_old_tasks() {
+    assert_eq!(status::with_old_tasks(0, "exited with 1"), "exited with 1");
+    assert_eq!(status::with_old_tasks(1, ""), "1 old task still runs");
+    assert_eq!(status::with_old_tasks(2, "exited with 1"), "2 old tasks still run; new version: exited with 1");
+}
+
+#[test]
 fn a_first_release_stays_and_a_worker_that_is_never_restarted_returns() {
     let mut fake = cluster("web=x:1 worker=crashes");
     assert_eq!((&*running(&fake), states(&fake)), ("web=x:1 worker=crashes", vec!["failed"]));
