@@ -80,9 +80,7 @@ async fn pass(backend: &Backend, settled: &mut BTreeSet<String>) -> Result<bool,
     let state = control.current_state().await?;
     let (view, known) = (Arc::clone(&state), state.local_images()?.images);
     let needed = skep_io::task::spawn_blocking(move || needed(&*view)).await.map_err(crate::stacks::internal)?;
-    let unneeded = BTreeMap::from_iter(
-        known.keys().filter(|image| needed.iter().all(|(other, _)| other != *image)).map(|image| (image.clone(), None)),
-    );
+    let unneeded = forget_unneeded(&needed, &known, settled);
     let mut is_complete = true;
     for (image, stack) in needed {
         let is_safe = |copies: &ImageCopies| {
@@ -111,6 +109,17 @@ async fn pass(backend: &Backend, settled: &mut BTreeSet<String>) -> Result<bool,
         record(&*control, &unneeded).await?;
     }
     Ok(is_complete)
+}
+
+/// Returns the changes for [`record`]. A settled image without an entry counts as a registry's, so both end together.
+fn forget_unneeded(
+    needed: &[(String, Option<String>)],
+    known: &BTreeMap<String, ImageCopies>,
+    settled: &mut BTreeSet<String>,
+) -> BTreeMap<String, Option<ImageCopies>> {
+    let needed = BTreeSet::from_iter(needed.iter().map(|(image, _)| image.as_str()));
+    settled.retain(|image| needed.contains(image.as_str()));
+    known.keys().filter(|image| !needed.contains(image.as_str())).map(|image| (image.clone(), None)).collect()
 }
 
 /// `None` ends the entry of an image.
@@ -227,4 +236,18 @@ async fn deliver(backend: &Backend, reference: &str, stack: Option<String>, node
 /// An earlier release would let containers run on sent files.
 fn can_keep(node: &Node) -> bool {
     node.state == NodeState::Ready && node.supports(Feature::Compose)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_that_loses_its_entry_is_no_longer_settled() {
+        let mut settled = BTreeSet::from(["kept", "removed"].map(str::to_owned));
+        let known = BTreeMap::from_iter(settled.iter().map(|image| (image.clone(), ImageCopies::default())));
+        let changes = forget_unneeded(&[("kept".to_owned(), None)], &known, &mut settled);
+        assert_eq!(changes, BTreeMap::from([("removed".to_owned(), None)]));
+        assert_eq!(Vec::from_iter(settled), ["kept"]);
+    }
 }
