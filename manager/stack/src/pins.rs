@@ -9,16 +9,22 @@ use skep_operations::image_pins::{LocalImage, can_be_pinned};
 use skep_plan::Wanted;
 use skep_proto::model::Service;
 use skep_proto::model::container::RegistryAuth;
-use skep_proto::reference::full_image;
+use skep_proto::model::image_transfer::LocalImages;
+use skep_proto::reference::{full_image, without_digest};
 
 use crate::observe::is_of;
-use crate::{Request, ResolveImage, credentials, pulls};
+use crate::revisions::History;
+use crate::{Request, ResolveImage, Revision, credentials, pulls};
 
 /// Requests to registries at a time.
 const MAX_PARALLEL: usize = 8;
 
 /// The images whose digests count in the comparison. Services that an earlier release did not pin stay as they are.
-pub struct OpenImages(BTreeMap<String, BTreeMap<String, Option<RegistryAuth>>>);
+pub struct OpenImages {
+    by_service: BTreeMap<String, BTreeMap<String, Option<RegistryAuth>>>,
+    /// See [`earlier_pins`].
+    earlier: BTreeMap<(String, String), String>,
+}
 
 impl OpenImages {
     pub fn of(request: &Request, state: &dyn ClusterState) -> Self {
@@ -32,7 +38,9 @@ impl OpenImages {
             let with_auth = |image: &String| (image.clone(), credentials::for_image(request, name, image, state));
             (name.clone(), open.map(|container| with_auth(&container.image)).collect())
         });
-        Self(open.collect())
+        // A record that cannot be read is a finding.
+        let earlier = earlier_pins(request, state, &state.local_images().unwrap_or_default());
+        Self { by_service: open.collect(), earlier }
     }
 
     /// Pins services to what their images stand for now. Returns warnings.
@@ -43,7 +51,7 @@ impl OpenImages {
         wanted: &mut Wanted,
         resolve: ResolveImage,
     ) -> Vec<String> {
-        let images = BTreeMap::from_iter(self.0.clone().into_values().flatten());
+        let images = BTreeMap::from_iter(self.by_service.clone().into_values().flatten());
         let (mut local, mut warnings) = (BTreeMap::<String, LocalImage>::new(), Vec::new());
         let digests: BTreeMap<String, String> = match resolve {
             ResolveImage::Never => return warnings,
@@ -62,8 +70,24 @@ impl OpenImages {
         };
         for (name, spec) in &mut wanted.services {
             for image in spec.task.containers.iter_mut().map(|container| &mut container.image) {
-                let is_open = self.0.get(name).is_some_and(|open| open.contains_key(image));
-                let (true, Some(digest)) = (is_open, digests.get(image)) else { continue };
+                let is_open = self.by_service.get(name).is_some_and(|open| open.contains_key(image));
+                if !is_open {
+                    continue;
+                }
+                let Some(digest) = digests.get(image) else {
+                    let key = (name.clone(), full_image(image));
+                    if let Some(pinned) = self.earlier.get(&key)
+                        && !backend.has_copy(image).await
+                        && backend.has_copy(pinned).await
+                    {
+                        warnings.push(format!(
+                            "{name} gets the image that it had before, since no node that answers has the tag {image}; \
+                             for another one, build, load or pull it"
+                        ));
+                        image.clone_from(pinned);
+                    }
+                    continue;
+                };
                 if let Some(found) = local.get(image)
                     && let Some(present) = state.service_named(name)
                     && is_of(&present.spec.annotations, &wanted.name)
@@ -83,6 +107,34 @@ impl OpenImages {
     }
 }
 
+/// By service and tag: the images without a registry that removed services had in their last good revision. Copies on
+/// other nodes have no tag, so only the revision knows what it stood for once the first node is lost.
+fn earlier_pins(
+    request: &Request,
+    state: &dyn ClusterState,
+    local: &LocalImages,
+) -> BTreeMap<(String, String), String> {
+    let (wanted, mut pins) = (&request.wanted, BTreeMap::new());
+    let mut absent = Vec::from_iter(wanted.services.keys());
+    absent.retain(|name| state.service_named(name).is_none() && !wanted.directives.pulls.contains_key(*name));
+    if absent.is_empty() || local.images.is_empty() {
+        return pins;
+    }
+    // The plan refuses a history that cannot be read.
+    let revisions = History::of(state, &wanted.name).unwrap_or_default().revisions;
+    let good = Vec::from_iter(revisions.iter().filter(|revision| !revision.failed).map(Revision::pinned));
+    for name in absent {
+        let Some(spec) = good.iter().rev().find_map(|stack| stack.services.get(name)) else { continue };
+        for image in spec.task.containers.iter().map(|container| &container.image) {
+            let tag = full_image(without_digest(image));
+            if local.images.contains_key(image) && !request.is_unbuilt(&tag) {
+                pins.insert((name.clone(), tag), image.clone());
+            }
+        }
+    }
+    pins
+}
+
 /// The service's present image, if it got that after `found` was tagged, and a silent node may have it under the tag.
 fn newer_pin(state: &dyn ClusterState, service: &Service, tag: &str, found: &LocalImage) -> Option<String> {
     let pinned = service.spec.task.images().find(|image| {
@@ -96,9 +148,24 @@ fn newer_pin(state: &dyn ClusterState, service: &Service, tag: &str, found: &Loc
 #[cfg(test)]
 mod tests {
     use skep_proto::model::Timestamp;
+    use skep_proto::model::image_transfer::ImageCopies;
 
     use super::*;
     use crate::fake::Fake;
+
+    #[test]
+    fn a_removed_service_finds_its_image_without_a_registry_in_the_revision() {
+        let pinned = format!("x:1@sha256:{}", "a".repeat(64));
+        let mut fake = Fake::default();
+        fake.apply(&format!("services: {{web: {{image: '{pinned}'}}}}"));
+        let request = fake.request("services: {web: {image: 'x:1'}, new: {image: 'x:1'}}");
+        let local = |image: &str| LocalImages { images: [(image.to_owned(), ImageCopies::default())].into() };
+        assert!(earlier_pins(&request, &fake, &local(&pinned)).is_empty());
+        fake.services.clear();
+        assert!(earlier_pins(&request, &fake, &local("x:1@sha256:b")).is_empty());
+        let found = earlier_pins(&request, &fake, &local(&pinned));
+        assert_eq!(found, BTreeMap::from([(("demo_web".to_owned(), full_image("x:1")), pinned)]));
+    }
 
     #[test]
     fn an_older_image_does_not_replace_a_pin_while_a_node_is_silent() {
