@@ -91,8 +91,8 @@ impl Resolver<'_> {
         }
         if self.backend.is_some() && !unread.is_empty() && !request.dry_run {
             remarks.warnings.push(format!(
-                "the image of {} cannot be read here, so a new VOLUME of it starts empty with each task: name that in the \
-                 file, or add --with-registry-auth",
+                "the image of {} cannot be found: check its name and tag, or add --with-registry-auth; if it runs \
+                 anyway, a new VOLUME that the file does not name starts empty with each task",
                 skep_plan::listed(&unread, "and")
             ));
         }
