@@ -179,11 +179,17 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
         Action::Rm { nodes, force } => {
             for node in &nodes {
                 let before = lost_volumes(client).await;
-                client.call(Method::DELETE, &format!("/nodes/{node}?force={force}"), None).await?;
+                let removed = client.call(Method::DELETE, &format!("/nodes/{node}?force={force}"), None).await;
+                if removed.as_ref().is_err_and(|error| error.to_string().contains("is not down")) {
+                    advise(&format!(
+                        "first move its tasks and volumes with `skep node drain --wait {node}`, then run `skep swarm \
+                         leave` on it. With --force, data that only this node has is lost."
+                    ));
+                }
+                removed?;
                 println!("{node}");
                 for lost in lost_volumes(client).await.iter().filter(|lost| !before.contains(lost)) {
-                    let name = printable(&lost.name);
-                    eprintln!("{node} had the volume {name}: its tasks wait until `skep volume use {name} NODE`");
+                    eprintln!("{node} had the volume {}: {}", printable(&lost.name), next_step(lost));
                 }
             }
             advise(
@@ -193,6 +199,18 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The volume's own labels do not tell whether it fails over automatically: those of its whole group count.
+fn next_step(lost: &VolumeCopy) -> String {
+    let name = printable(&lost.name);
+    if lost.standbys.is_empty() {
+        return format!("its tasks wait until `skep volume use {name} NODE`");
+    }
+    format!(
+        "its standby may lack the last writes. If `skep volume ls --cluster` shows no automatic failover, run \
+         `skep volume failover {name}`"
+    )
 }
 
 /// None are known to a manager of an earlier release.
@@ -291,4 +309,19 @@ async fn list(client: &Client, filter: &[String], format: Option<&str>, quiet: b
         ]);
     }
     table.print_as(format.as_ref())
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::model::standby::StandbyStatus;
+
+    use super::*;
+
+    #[test]
+    fn a_lost_volume_with_a_standby_fails_over() {
+        let mut lost = VolumeCopy { name: "db".into(), ..VolumeCopy::default() };
+        assert_eq!(next_step(&lost), "its tasks wait until `skep volume use db NODE`");
+        lost.standbys.push(StandbyStatus { node: "w1".into(), behind_seconds: Some(1), error: String::new() });
+        assert!(next_step(&lost).ends_with("`skep volume failover db`"));
+    }
 }
