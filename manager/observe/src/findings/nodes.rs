@@ -77,10 +77,10 @@ pub fn find_nodes(overview: &Overview) -> Vec<Finding> {
     if lost.len() > SINGLE {
         found.push(several_down(overview, &lost));
     } else {
-        found.extend(lost.into_iter().map(|node| down(node, false)));
+        found.extend(lost.into_iter().map(|node| down(overview, node, false)));
     }
     // Each has a command of its own.
-    found.extend(former.iter().take(NAMES).map(|node| down(node, true)));
+    found.extend(former.iter().take(NAMES).map(|node| down(overview, node, true)));
     if let Some(last) = found.last_mut().filter(|_| former.len() > NAMES) {
         last.cause += &format!(" Of {} old nodes, the first {NAMES} are listed.", number(former.len()));
     }
@@ -122,7 +122,7 @@ fn several_silent(overview: &Overview, silent: &[&NodeOverview]) -> Finding {
     }
 }
 
-fn down(node: &NodeOverview, has_rejoined: bool) -> Finding {
+fn down(overview: &Overview, node: &NodeOverview, has_rejoined: bool) -> Finding {
     let name = node.name();
     let tasks = match node.tasks {
         _ if has_rejoined => "Another node of that name is ready.".into(),
@@ -132,7 +132,7 @@ fn down(node: &NodeOverview, has_rejoined: bool) -> Finding {
         0 => "Its tasks were replaced on other nodes.".to_owned(),
         n => format!("{} still assigned to it.", if n == 1 { "1 task is".into() } else { format!("{n} tasks are") }),
     };
-    let volumes = data_sentence("It has", &[node]);
+    let volumes = data_sentence(overview, "It has", &[node]);
     let log = node.node.address.map_or_else(
         || "journalctl -u skep -n 50".to_owned(),
         |address| format!("ssh {address} journalctl -u skep -n 50"),
@@ -182,7 +182,7 @@ fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
         cause: format!(
             "The managers receive no heartbeats from {}.{hosts}{}",
             list(lost),
-            data_sentence("They have", lost)
+            data_sentence(overview, "They have", lost)
         ),
         topic: "down".into(),
         advice: vec![
@@ -217,9 +217,12 @@ fn volumes_on(nodes: &[&NodeOverview]) -> BTreeSet<String> {
     names
 }
 
-/// With a leading space; empty for nodes without data.
-fn data_sentence(beginning: &str, nodes: &[&NodeOverview]) -> String {
-    let volumes = Vec::from_iter(volumes_on(nodes));
+/// With a leading space; empty for nodes without data. Leaves out volumes that another node has taken over.
+fn data_sentence(overview: &Overview, beginning: &str, nodes: &[&NodeOverview]) -> String {
+    let mut volumes = Vec::from_iter(volumes_on(nodes));
+    volumes.retain(|name| {
+        overview.volume(name).is_none_or(|record| nodes.iter().any(|node| node.node.id == record.owner))
+    });
     match volumes.len() {
         0 => String::new(),
         1..=NAMES => format!(" {beginning} the data of the volumes {}.", volumes.join(", ")),
@@ -240,7 +243,7 @@ mod tests {
     use skep_proto::model::NodeState;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, World, volume};
 
     #[test]
     fn the_managers_are_a_finding_when_no_further_one_may_fail() {
@@ -334,6 +337,18 @@ mod tests {
             assert_eq!(found.code, Code::NodeDown);
             assert!(found.concerns(&Object::Node("w1".into())) && found.concerns(&Object::Volume("data".into())));
             assert!(found.cause.ends_with("the data of the volumes data."), "{}", found.cause);
+        }
+    }
+
+    #[test]
+    fn a_lost_node_does_not_have_the_data_that_has_moved() {
+        let mut world = World::new(&["m1", "w1"]);
+        world.node("w1").description.volumes.push("data".into());
+        world.node("w1").state = NodeState::Down;
+        for (owner, is_named) in [(0, false), (1, true)] {
+            let mut overview = world.overview();
+            overview.volumes = vec![std::sync::Arc::new(volume("data", &world.nodes[owner], &[]))];
+            assert_eq!(find_nodes(&overview)[0].cause.contains("the volumes data"), is_named);
         }
     }
 }

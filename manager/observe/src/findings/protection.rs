@@ -13,7 +13,7 @@ use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let of_record = |record: &ClusterVolume| match super::speaks_for_stack(overview, record) {
-        true => [target(overview, record), lease(overview, record), failover(record)],
+        true => [target(overview, record), lease(overview, record), failover(overview, record)],
         false => [target(overview, record), None, None],
     };
     let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten().chain(diverged(overview));
@@ -113,7 +113,7 @@ fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     })
 }
 
-fn failover(record: &ClusterVolume) -> Option<Finding> {
+fn failover(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     let (Failover { at, from, lost }, name) = (record.failover.as_ref()?, record.name());
     let what = record
         .gathered_with()
@@ -129,14 +129,22 @@ fn failover(record: &ClusterVolume) -> Option<Finding> {
             )
         },
     );
+    let former = overview.nodes.iter().find(|node| node.name() == from.as_str());
+    let cause = match former {
+        Some(node) if node.is_ready() => format!("{from} is back, and keeps those writes in a diverged-… snapshot."),
+        Some(_) => format!("When {from} is back, it keeps those writes in a diverged-… snapshot."),
+        None => format!("{from} was removed from the cluster; those writes are only on its disk."),
+    };
+    let mut advice = Vec::new();
+    if former.is_some() {
+        advice.push(Advice::command("Find the snapshot", "skep volume snapshot ls"));
+    }
+    advice.push(Advice::command("End this finding", format!("skep volume failover {} --acknowledge", quote(name))));
     Some(Finding {
         outcome: Outcome::Warning,
         problem: format!("{what} has failed over from {from}, and {writes}"),
-        cause: format!("When {from} is back, its data becomes the snapshot diverged-…, which has them."),
-        advice: vec![
-            Advice::command("Find the snapshot diverged-…, which has them", "skep volume snapshot ls"),
-            Advice::command("End this finding", format!("skep volume failover {} --acknowledge", quote(name))),
-        ],
+        cause,
+        advice,
         since: *at,
         ..about_volume(Code::VolumeFailedOver, name, "failover")
     })
@@ -279,6 +287,18 @@ mod tests {
             let mut overview = world.overview();
             overview.volumes = vec![saved("data", "@daily", "far", 1), saved("log", schedule, target, 2)];
             assert_eq!(find(&overview).len(), findings, "{schedule} {target}");
+        }
+    }
+
+    #[test]
+    fn a_failover_says_where_the_last_writes_are() {
+        let mut world = World::new(&["m1", "w1", "w2"]);
+        world.node("w2").state = skep_proto::model::NodeState::Down;
+        for (from, start) in [("w1", "w1 is back"), ("w2", "When w2 is back"), ("w3", "w3 was removed")] {
+            let mut record = volume("data", &world.nodes[0], &[]);
+            record.failover = Some(Failover { at: Timestamp(1), from: from.into(), lost: None });
+            let cause = failover(&world.overview(), &record).unwrap().cause;
+            assert!(cause.starts_with(start), "{cause}");
         }
     }
 }
