@@ -56,7 +56,8 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
         cause: "Containers continue to run, but nothing can be changed until more than half of the managers are back."
             .into(),
         advice: vec![
-            Advice::text(BRING_BACK),
+            // One text, since `skep top` shows only the first.
+            Advice::text(&format!("Try another manager first: this one may be cut off. {BRING_BACK}")),
             Advice::command(
                 "Only if they are lost for good, continue without them",
                 "skep swarm init --force-new-cluster",
@@ -350,5 +351,10 @@ mod tests {
             overview.volumes = vec![std::sync::Arc::new(volume("data", &world.nodes[owner], &[]))];
             assert_eq!(find_nodes(&overview)[0].cause.contains("the volumes data"), is_named);
         }
+    }
+
+    #[test]
+    fn a_manager_without_a_leader_may_be_cut_off() {
+        assert!(no_leader(None).advice[0].text.starts_with("Try another manager first"));
     }
 }
