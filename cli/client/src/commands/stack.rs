@@ -23,6 +23,7 @@ use super::service::print_services;
 use super::{TaskFlags, filter_pairs, filters};
 use crate::client::{Client, is_not_found};
 use crate::commands::project::StackName;
+use crate::output::advise;
 use crate::output::format::Format;
 use crate::output::table::Table;
 
@@ -365,6 +366,13 @@ async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
         let name = network.name;
         println!("Removing network {name}");
         remove_when_unused(client, "network", &name, &format!("/networks/{}", network.id)).await?;
+    }
+    let containers = services.iter().filter_map(|service| service.spec.task_template.container_spec.as_ref());
+    if containers
+        .flat_map(|container| &container.mounts)
+        .any(|mount| mount.kind == "volume" && !mount.source.is_empty())
+    {
+        advise(&format!("the volumes of {stack} keep their data; `skep volume ls --cluster` shows on which nodes."));
     }
     Ok(())
 }
