@@ -107,6 +107,9 @@ pub async fn wait(
                 for ServiceStatus { name, .. } in services.iter().filter(|service| service.restarts_after_success) {
                     progress.say(&format!("note: {name} exits by itself, and is started again each time; use restart: \"no\" to run it once"));
                 }
+                if was_serving {
+                    progress.say(&format!("stack {stack}: the release has succeeded"));
+                }
                 return Ok(());
             }
             State::Superseded { by_revision, .. } => {
@@ -281,6 +284,11 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        self.bars.iter().flat_map(|(_, bars)| bars.values()).for_each(ProgressBar::abandon);
+        let Some((_, bars)) = &self.bars else { return };
+        bars.values().for_each(ProgressBar::abandon);
+        if !bars.is_empty() {
+            // The cursor is at the end of the last bar.
+            eprintln!();
+        }
     }
 }
