@@ -82,6 +82,10 @@ pub fn shown(path: &[String]) -> String {
         ["TaskTemplate", "ContainerSpec", "Mounts", target, "VolumeOptions", "Labels", key] => {
             return format!("volume at {target}, label {key}");
         }
+        ["TaskTemplate", "ContainerSpec", "Mounts", target] => return format!("mount {target}"),
+        ["TaskTemplate", "ContainerSpec", "Mounts", target, rest @ ..] => {
+            return format!("mount {target}, {}", rest.join("."));
+        }
         ["Labels", rest @ ..] => return format!("label {}", rest.join(".")),
         ["TaskTemplate", "ContainerSpec", "Env", rest @ ..] => return format!("variable {}", rest.join(".")),
         ["TaskTemplate", "ContainerSpec", rest @ ..]

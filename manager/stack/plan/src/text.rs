@@ -1,11 +1,14 @@
 //! Shows a plan as text and as JSON.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use skep_docker_json::fields::passwords::hidden;
 use skep_docker_json::fields::{sent_files, shown, value_shown};
 use skep_proto::text::escaped;
+use skep_proto::units::format_duration;
 
 use super::{Drift, Field, Loss, Plan, Step, describe};
 
@@ -18,6 +21,10 @@ const MOUNT_KEYS: [&str; 6] = [
     "VolumeOptions.NoCopy",
     "VolumeOptions.Labels.com.docker.stack.namespace",
 ];
+
+/// The fields that Docker's API has in nanoseconds.
+const DURATION_KEYS: [&str; 8] =
+    ["Delay", "Interval", "Monitor", "StartInterval", "StartPeriod", "StopGracePeriod", "Timeout", "Window"];
 
 /// A plan for programs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -66,7 +73,7 @@ impl fmt::Display for Plan {
                 drift.service
             )?;
             for field in drift.fields.iter().map(hidden) {
-                let (is, should) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
+                let (is, should) = sides(&field);
                 writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", shown(&field.path))))?;
             }
         }
@@ -102,10 +109,21 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
             writeln!(f, "    {}", escaped(&line))?;
             continue;
         }
-        let (old, new) = (value_shown(field.old.as_ref()), value_shown(field.new.as_ref()));
+        let (old, new) = sides(&field);
         writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", shown(&field.path))))?;
     }
     Ok(())
+}
+
+/// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
+fn sides(field: &Field) -> (String, String) {
+    let is_duration = field.path.last().is_some_and(|key| DURATION_KEYS.contains(&key.as_str()));
+    let side = |value: Option<&Value>| match (value, value.and_then(Value::as_u64)) {
+        (_, Some(nanos)) if is_duration => format_duration(Duration::from_nanos(nanos)),
+        (Some(Value::String(text)), _) if text.contains("->") => format!("\"{text}\""),
+        _ => value_shown(value),
+    };
+    (side(field.old.as_ref()), side(field.new.as_ref()))
 }
 
 /// The target of the field's mount, and the rest of its path.
@@ -170,5 +188,23 @@ impl Plan {
     pub fn summary(&self) -> String {
         let last = self.to_string();
         last.lines().last().and_then(|line| line.split_once(": ")).map(|(_, rest)| rest.to_owned()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_mounts_and_routes_are_readable() {
+        let line = |path: &str, old: Value, new: Value| {
+            let field = Field { path: path.split(' ').map(str::to_owned).collect(), old: Some(old), new: Some(new) };
+            let (old, new) = sides(&field);
+            format!("{}: {old} -> {new}", shown(&field.path))
+        };
+        assert_eq!(line("UpdateConfig Delay", 0.into(), 300_000_000_000_u64.into()), "UpdateConfig.Delay: 0s -> 5m");
+        assert_eq!(line("Labels skep.route", "a".into(), "a -> 80".into()), "label skep.route: a -> \"a -> 80\"");
+        let source = "TaskTemplate ContainerSpec Mounts /data Source";
+        assert_eq!(line(source, "a".into(), "b".into()), "mount /data, Source: a -> b");
     }
 }
