@@ -201,7 +201,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The volume's own labels do not tell whether it fails over automatically: those of its whole group count.
+/// The client cannot tell whether failover is automatic: that depends on the labels of all volumes in the group.
 fn next_step(lost: &VolumeCopy) -> String {
     let name = printable(&lost.name);
     if lost.standbys.is_empty() {
