@@ -201,7 +201,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The client cannot tell whether failover is automatic: that depends on the labels of all volumes in the group.
+/// The advice covers automatic and manual failover, since the mode depends on the labels of other volumes too.
 fn next_step(lost: &VolumeCopy) -> String {
     let name = printable(&lost.name);
     if lost.standbys.is_empty() {
