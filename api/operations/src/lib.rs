@@ -12,6 +12,7 @@ mod exec;
 pub mod history;
 pub mod image_pins;
 mod image_places;
+pub mod listeners;
 pub mod locate;
 pub mod logins;
 pub mod logs;

@@ -3,7 +3,7 @@
 //! Nothing runs while nobody reads.
 
 mod loads;
-mod outputs;
+pub(crate) mod outputs;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -159,16 +159,4 @@ impl Observer {
 
 pub(crate) async fn routes(control: &dyn ControlPlane) -> Vec<RouteStatus> {
     async { control.gateway()?.routes().await }.await.unwrap_or_default()
-}
-
-/// The findings of the present state, with the output of failed tasks.
-///
-/// # Errors
-/// When this node is not a manager, or the managers have no leader.
-pub async fn current_findings(backend: &Backend) -> Result<Vec<Finding>, ControlError> {
-    let control = backend.control()?;
-    let mut overview = Overview::new(&*control.current_state().await?, &control.managers().await);
-    overview.routes = routes(&*control).await;
-    let outputs = outputs::read_all(backend, &overview).await;
-    Ok(findings::find(&overview, &outputs))
 }

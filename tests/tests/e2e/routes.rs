@@ -51,6 +51,13 @@ fn the_gateway_runs_without_privileges_while_there_is_a_route() {
     let refusal = lab.docker("m1", "service create -d -p 80:80 skep/whoami").expect_err("the port is the gateway's");
     assert!(refusal.to_string().contains("cannot both have port 80"), "{refusal}");
 
+    run("service update -d --route http://web.test->81 web");
+    eventually("the doctor names the open port", || {
+        let doctor = String::from_utf8(lab.skep_command("m1", "doctor").output()?.stdout)?;
+        ensure!(doctor.contains("web.test leads to port 81") && doctor.contains("`-> 80`"), "{doctor}");
+        Ok(())
+    });
+
     run("service update -d --route none web");
     eventually("the gateway is gone", || {
         ensure!(gateways(&lab, "w1").is_empty() && lab.curl("w1", "http://web.test/").is_err());

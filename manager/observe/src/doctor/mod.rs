@@ -1,6 +1,7 @@
 //! `skep doctor`: every node reports its own checks, and a manager adds the comparison of clocks and of states.
 
 mod findings;
+mod routes;
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -19,7 +20,8 @@ use self::findings::{
     merge_checks_of_down_nodes, unreachable,
 };
 use crate::findings::{code_of_check, no_leader};
-use crate::observer::current_findings;
+use crate::observer;
+use crate::overview::Overview;
 use skep_backend::control::{NodeStatus, Reference, TaskFilter};
 use skep_backend::{ControlError, ControlPlane, RemoteError};
 use skep_operations::{Backend, BackendError};
@@ -99,7 +101,7 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
     let unasked = if only.is_none() { total - asked.len() } else { 0 };
     let mut diagnosis = Diagnosis { nodes: findings.collect(), whole: only.is_none(), unasked, findings: Vec::new() };
     if only.is_none() {
-        diagnosis.findings = current_findings(backend).await?;
+        diagnosis.findings = current_findings(backend, &*control).await?;
         let Diagnosis { nodes, findings, .. } = &mut diagnosis;
         findings.retain(|finding| !repeats_checks(finding, nodes));
         if unasked == 0 {
@@ -110,6 +112,18 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
     merge_checks_of_down_nodes(&mut diagnosis);
     drop_checks_of_reported_nodes(&mut diagnosis);
     Ok(diagnosis)
+}
+
+/// The findings of the present state, with the output of failed tasks.
+async fn current_findings(backend: &Backend, control: &dyn ControlPlane) -> Result<Vec<Finding>, ControlError> {
+    let state = control.current_state().await?;
+    let mut overview = Overview::new(&*state, &control.managers().await);
+    overview.routes = observer::routes(control).await;
+    let (outputs, of_routes) =
+        tokio::join!(observer::outputs::read_all(backend, &overview), routes::find(backend, &*state, &overview));
+    let mut found = crate::findings::find(&overview, &outputs);
+    found.extend(of_routes);
+    Ok(found)
 }
 
 /// Removes the old nodes of hosts that have joined again, and returns their ids. Checks name nodes by host name, so they

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
+use skep_operations::listeners::{dead_routes, listening};
 use skep_plan::{Refusal, Wanted};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::survey::SurveyQuery;
-use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState, route};
+use skep_proto::model::{Service, ServiceSpec, route};
 
 use super::ServiceStatus;
 use crate::record::{Object, Target};
@@ -76,32 +75,14 @@ pub async fn misdirected(backend: &Backend, state: &dyn ClusterState, wanted: &W
 
 /// Notes the routes that lead to a closed port. A release succeeds with one if it keeps the tasks, or they are healthy.
 pub async fn note_dead_routes(backend: &Backend, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
-    let mut routed = Vec::new();
+    let ready = services.iter().filter(|status| status.is_ready());
+    let ready = Vec::from_iter(ready.filter_map(|status| state.service_named(&status.name)));
+    let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(backend, state, ready)).await.unwrap_or_default();
     for status in services {
-        if let Some(service) = state.service_named(&status.name)
-            && status.is_ready()
-            && AwaitedPorts::of(&service.spec, false).is_some()
-        {
-            routed.push((service, status));
+        if let Some(route) = dead.get(&status.name) {
+            status.trouble = format!("but the route {route}: end the route with {}", route.corrections());
         }
     }
-    let ids = Vec::from_iter(routed.iter().map(|(service, _)| service.id));
-    let open = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, listening(backend, state, ids)).await.unwrap_or_default();
-    for (service, status) in routed {
-        status.trouble = open.get(&service.id).and_then(|open| dead_route(&service.spec, open)).unwrap_or_default();
-    }
-}
-
-/// `None` without any open port: the program may listen on one address only.
-pub(super) fn dead_route(spec: &ServiceSpec, open: &BTreeSet<u16>) -> Option<String> {
-    if open.is_empty() {
-        return None;
-    }
-    let routes = route::of(&spec.annotations.labels);
-    let dead = routes.iter().find(|route| route.redirect_to.is_empty() && !open.contains(&route.port))?;
-    let choices = Vec::from_iter(open.iter().map(|port| format!("`-> {port}`"))).join(" or ");
-    let (address, port) = (dead.address(), dead.port);
-    Some(format!("but the route {address} leads to port {port}, where nothing listens: end the route with {choices}"))
 }
 
 /// The old and the new port of each route that gets another.
@@ -116,29 +97,6 @@ fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
         .filter_map(|(address, to)| Some((*before.get(&address)?, to)))
         .filter(|(from, to)| from != to)
         .collect()
-}
-
-/// The ports of the oldest running task of each service that is to stay, and whose node answers.
-async fn listening(
-    backend: &Backend,
-    state: &dyn ClusterState,
-    services: Vec<ServiceId>,
-) -> BTreeMap<ServiceId, BTreeSet<u16>> {
-    let can_answer = |task: &Task| {
-        let node = task.node.and_then(|id| state.node(id));
-        task.status.state == TaskState::Running
-            && task.desired <= TaskState::Complete
-            && node.is_some_and(|node| node.state == NodeState::Ready)
-    };
-    let oldest = |id| state.tasks_of(id).into_iter().filter(can_answer).min_by_key(|task| task.meta.created_at);
-    let tasks = BTreeMap::from_iter(
-        services.into_iter().filter_map(oldest).map(|task| (ContainerId::of_task(task.id, 0).to_string(), task)),
-    );
-    let nodes = BTreeSet::from_iter(tasks.values().filter_map(|task| task.node));
-    let query = SurveyQuery { listening: tasks.keys().cloned().collect(), ..SurveyQuery::default() };
-    let found =
-        backend.survey(nodes.into_iter().collect(), &query).await.into_values().flat_map(|survey| survey.listening);
-    found.filter_map(|(container, ports)| Some((tasks.get(&container)?.service?, ports))).collect()
 }
 
 /// `open` are the ports of a task of `old`. Without such a task, what its own update awaited still counts.

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use skep_backend::state::Rollout;
+use skep_operations::listeners::DeadRoute;
 use skep_proto::model::NodeId;
 use skep_proto::model::service::{UpdateState, UpdateStatus};
 use skep_proto::model::stack::release::Cause;
@@ -175,12 +176,10 @@ fn an_update_awaits_the_published_ports_that_accepted() {
 fn a_route_to_a_closed_port_is_shown_with_the_open_one() {
     let note = |route: &str, open: &[u16]| {
         let request = Fake::default().request(&format!("services: {{a: {{image: x, x-route: {route}}}}}"));
-        ports::dead_route(&request.wanted.services["demo_a"], &open.iter().copied().collect())
+        let dead = DeadRoute::of(&request.wanted.services["demo_a"], open.iter().copied().collect());
+        dead.map(|dead| format!("{dead}: {}", dead.corrections()))
     };
-    assert_eq!(
-        note("a.test", &[8080]).unwrap(),
-        "but the route a.test leads to port 80, where nothing listens: end the route with `-> 8080`"
-    );
+    assert_eq!(note("a.test", &[8080]).unwrap(), "a.test leads to port 80, where nothing listens: `-> 8080`");
     assert_eq!(note("a.test", &[]), None);
     assert_eq!(note("'a.test -> 8080'", &[8080, 9090]), None);
     assert_eq!(note("{host: a.test, redirect-to: 'https://b.test'}", &[8080]), None);

@@ -143,6 +143,8 @@ codes! {
         RoutesUnreadable(Service): "failed",
         /// At least 5 requests, and 20 %, got 5xx in about the last minute.
         RouteFailing(Route): "failed; warning if the service is scaled to 0",
+        /// A route leads to a port on which its service does not listen. Only `skep doctor` checks this.
+        RoutePortClosed(Route): "warning",
         /// A route answers 503 because it lacks something, such as a secret. Only the first route of a service or
         /// Ingress is named.
         RouteClosed(Route): "failed",
