@@ -68,8 +68,8 @@ pub struct Observer {
 
 #[derive(Default)]
 struct Inner {
-    /// Held while a snapshot is made, so that readers that come together share it.
-    latest: tokio::sync::Mutex<Option<Arc<Snapshot>>>,
+    /// With the time when it was finished. Held while one is made, so that readers that come together share it.
+    latest: tokio::sync::Mutex<Option<(Arc<Snapshot>, Timestamp)>>,
     outputs: OutputReader,
     loads: LoadReader,
 }
@@ -94,24 +94,26 @@ impl Observer {
     /// The latest snapshot if `is_fine`, given its age and whether the state is still the same; else a new one.
     async fn renew(&self, is_fine: impl Fn(Duration, bool) -> bool + Send) -> Result<Arc<Snapshot>, ControlError> {
         let control = self.backend.control()?;
+        // Neither making a snapshot nor waiting for it adds to its age, or each reader would repeat a slow one.
+        let asked_at = (self.backend.clock)();
         let mut latest = self.inner.latest.lock().await;
         let state = control.state();
         let now = (self.backend.clock)();
-        if let Some(latest) = &*latest
-            && is_fine(now.since(latest.made_at), latest.overview.index == state.index())
+        if let Some((latest, finished_at)) = &*latest
+            && is_fine(asked_at.since(*finished_at), latest.overview.index == state.index())
         {
             return Ok(latest.clone());
         }
         let managers = control.managers().await;
-        let mut overview = Overview::after(latest.as_ref().map(|latest| &latest.overview), &*state, &managers);
+        let mut overview = Overview::after(latest.as_ref().map(|(latest, _)| &latest.overview), &*state, &managers);
         overview.routes = routes(&*control).await;
         self.inner.outputs.start(&self.backend, &overview);
         self.inner.loads.start(&self.backend, &overview);
         let findings = findings::find(&overview, &self.inner.outputs.known());
-        let revision = latest.as_ref().map_or(0, |latest| latest.revision + 1).max(now.0);
+        let revision = latest.as_ref().map_or(0, |(latest, _)| latest.revision + 1).max(now.0);
         let (loads, events) = (self.inner.loads.latest(), control.events().past);
         let snapshot = Arc::new(Snapshot { revision, made_at: now, findings, loads, events, ..Snapshot::of(overview) });
-        *latest = Some(snapshot.clone());
+        *latest = Some((snapshot.clone(), (self.backend.clock)()));
         Ok(snapshot)
     }
 
