@@ -328,6 +328,11 @@ impl Overview {
         self.services.iter().find(|service| service.name() == name)
     }
 
+    pub fn services_of(&self, stack: &str) -> impl Iterator<Item = &ServiceOverview> {
+        let is_before = |one: &ServiceOverview| (one.stack().is_empty(), one.stack()) < (stack.is_empty(), stack);
+        self.services[self.services.partition_point(is_before)..].iter().take_while(move |one| one.stack() == stack)
+    }
+
     pub fn node(&self, name: &str) -> Option<&NodeOverview> {
         self.nodes.iter().find(|node| node.name() == name)
     }
@@ -408,6 +413,18 @@ mod tests {
     fn nodes_are_managers_first_and_sorted_as_people_count() {
         let overview = World::new(&["w10", "w2", "m1"]).overview();
         assert_eq!(overview.nodes.iter().map(NodeOverview::name).collect::<Vec<_>>(), ["m1", "w2", "w10"]);
+    }
+
+    #[test]
+    fn the_services_of_a_stack_are_found_among_those_of_others() {
+        let mut world = World::new(&["m1"]);
+        world.add_service("alone", 1);
+        for (name, stack) in [("z", "b"), ("y", "a"), ("x", "b"), ("w", "bb")] {
+            world.add_service(name, 1).stack(stack);
+        }
+        let overview = world.overview();
+        let names = |stack| String::from_iter(overview.services_of(stack).map(ServiceOverview::name));
+        assert_eq!(["a", "ab", "b", "bb", "c", ""].map(names), ["y", "", "xz", "w", "", "alone"]);
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl App {
 }
 
 fn created_at(snapshot: &Snapshot, stack: &str) -> Option<Timestamp> {
-    let services = snapshot.overview.services.iter().filter(|service| service.stack() == stack);
+    let services = snapshot.overview.services_of(stack);
     services.map(|service| service.service.meta.created_at).min()
 }
 

@@ -1,5 +1,7 @@
 //! Who reaches whom: networks are lines, services hang on them, and the topmost line is the world outside.
 
+use std::collections::{HashMap, HashSet};
+
 use maud::{Markup, html};
 use skep_observe::overview::{Overview, ServiceOverview};
 use skep_proto::model::Network;
@@ -34,6 +36,7 @@ pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Markup {
     let mut stacks: Vec<&str> =
         overview.services.iter().map(ServiceOverview::stack).filter(|s| !s.is_empty()).collect();
     stacks.dedup();
+    let counts = service_counts(overview);
     html! {
         div.head {
             h1 { "Networks" }
@@ -47,15 +50,31 @@ pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Markup {
         (piece("networks", &html! {
             div.wide #networks { table.list {
                 thead { tr { th { "Network" } th { "Subnets" } th { "Services" } th { "Between nodes" } } }
-                tbody { @for network in &overview.networks { (row(overview, network)) } }
+                tbody { @for (network, services) in overview.networks.iter().zip(counts) { (row(network, services)) } }
             } }
         }))
     }
 }
 
-fn row(overview: &Overview, network: &Network) -> Markup {
-    let is_on =
-        |s: &&ServiceOverview| uses(s, network) || (is_ingress(network) && !s.service.endpoint.ports.is_empty());
+/// How many services are on each network, in the order of the networks.
+fn service_counts(overview: &Overview) -> Vec<usize> {
+    let mut positions = HashMap::new();
+    for (position, network) in overview.networks.iter().enumerate() {
+        positions.extend([(network.id.to_string(), position), (network.spec.annotations.name.clone(), position)]);
+    }
+    let ingress = overview.networks.iter().position(|network| is_ingress(network));
+    let mut counts = vec![0; overview.networks.len()];
+    for ServiceOverview { service, .. } in &overview.services {
+        let attached = service.spec.task.networks.iter().filter_map(|network| positions.get(&network.target).copied());
+        let published = ingress.filter(|_| !service.endpoint.ports.is_empty());
+        for position in attached.chain(published).collect::<HashSet<_>>() {
+            counts[position] += 1;
+        }
+    }
+    counts
+}
+
+fn row(network: &Network, services: usize) -> Markup {
     html! {
         tr {
             th scope="row" {
@@ -64,7 +83,7 @@ fn row(overview: &Overview, network: &Network) -> Markup {
                 @if network.spec.internal { small { "internal: no connection to the outside" } }
             }
             td { @for subnet in &network.subnets { code { (subnet.subnet) } " " } }
-            td { (overview.services.iter().filter(is_on).count()) }
+            td { (services) }
             td { @if is_plain(network) { span.error { "not encrypted" } } @else { "encrypted" } }
         }
     }
@@ -124,5 +143,32 @@ fn picture(services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_observe::overview::testing::{Observed, World};
+    use skep_proto::model::NetworkId;
+    use skep_proto::model::task::NetworkAttachmentSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_service_counts_once_on_each_network_that_it_names() {
+        let mut world = World::new(&["m1"]);
+        let id = NetworkId(1).to_string();
+        for (name, targets) in [("web", ["front", &id, "back"]), ("db", ["back", "host", "gone"])] {
+            let networks = targets.map(|target| NetworkAttachmentSpec { target: target.into(), ..Default::default() });
+            world.add_service(name, 1).spec().spec.task.networks = networks.into();
+        }
+        let mut overview = world.overview();
+        for (id, name) in [(1, "front"), (2, "back"), (3, "unused")] {
+            let (meta, spec, vni, subnets, pending_delete) = Default::default();
+            let mut network = Network { id: NetworkId(id), meta, spec, vni, subnets, pending_delete };
+            network.spec.annotations.name = name.into();
+            overview.networks.push(network.into());
+        }
+        assert_eq!(service_counts(&overview), [1, 2, 0]);
     }
 }

@@ -24,7 +24,7 @@ const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
 pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     let of_stacks = overview.exposures.iter().filter_map(|exposure| {
         let stack = &exposure.stack;
-        let since = overview.services.iter().find(|service| service.stack() == stack)?.service.meta.created_at;
+        let since = overview.services_of(stack).next()?.service.meta.created_at;
         let finding = if is_of_kubectl(overview, stack) {
             None
         } else if exposure.protection().is_some() {
@@ -81,10 +81,7 @@ pub fn cost_of_loss(overview: &Overview, node: &NodeOverview) -> Option<String> 
 }
 
 fn is_of_kubectl(overview: &Overview, stack: &str) -> bool {
-    overview
-        .services
-        .iter()
-        .any(|service| service.stack() == stack && service.service.spec.annotations.labels.contains_key(DOCUMENT_LABEL))
+    overview.services_of(stack).any(|service| service.service.spec.annotations.labels.contains_key(DOCUMENT_LABEL))
 }
 
 fn one_copy(exposure: &Exposure) -> Option<Finding> {

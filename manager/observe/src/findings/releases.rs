@@ -27,7 +27,7 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
         // A service that has rolled itself back has a finding of its own.
         let is_shown = failure.cause != Cause::RolledBack
             && overview.now.since(meta.updated_at) < SHOWN_FOR
-            && overview.services.iter().any(|service| service.stack() == stack);
+            && overview.services_of(stack).next().is_some();
         is_shown.then(|| Finding {
             outcome: Outcome::Warning,
             topic: format!("release-{stack}"),

@@ -46,7 +46,7 @@ pub struct Logs {
 
 pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
     let window = &past.window;
-    let services = Vec::from_iter(cx.overview().services.iter().filter(|service| service.stack() == past.stack));
+    let services = Vec::from_iter(cx.overview().services_of(&past.stack));
     let is_own = |finding: &&Finding| match &finding.subject {
         Subject::Service(name) => services.iter().any(|service| service.name() == name),
         Subject::Cluster | Subject::Node(_) => finding.concerns(&Object::Stack(past.stack.clone())),
