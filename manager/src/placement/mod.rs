@@ -3,7 +3,7 @@
 //!
 //! | question | answer |
 //! |---|---|
-//! | Does a node suit a spec, whatever runs there? | [`filter`], [`constraint`] |
+//! | Does a node suit a spec, whatever runs there? | [`filter`], [`skep_proto::model::constraint`] |
 //! | Which nodes have room for a task now, and which is best? | `columns`, `affinity`, `service_tasks`, [`rank`] |
 //! | Where is the data of a task? | [`location`], [`mounts`] |
 //! | Does a removed service still write to it? | `writers` |

@@ -1,4 +1,4 @@
-//! A stack as one version of the state has it, in the terms of [`skep_manifest::plan`].
+//! A stack as one version of the state has it, in the terms of [`skep_plan`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
