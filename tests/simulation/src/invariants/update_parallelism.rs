@@ -35,11 +35,14 @@ impl Invariant for UpdateParallelism {
         for service in after.services().values().filter(|service| !world.is_disturbed(&service.spec.annotations.name)) {
             let Some(parallelism) = parallelism(service) else { continue };
             let (tasks, version) = (after.tasks_of_service(service.id), service.spec_version);
+            // The canaries of an overtaken update all stop at once, while the stable tasks beside them keep serving.
+            let serves = |task: &Task| task.desired == TaskState::Running && task.status.state == TaskState::Running;
             let is_stopped = |task: &&Task| {
                 let node = task.node.and_then(|node| after.nodes().get(node));
                 task.desired == TaskState::Shutdown
                     && task.status.state == TaskState::Running
                     && before.task(task.id).is_some_and(|old| old.desired == TaskState::Running)
+                    && !tasks.iter().any(|other| other.slot == task.slot && serves(other))
                     && !(has_busy_volume(before, task) || has_busy_volume(after, task))
                     && node.is_some_and(|node| self.unfit.get(&node.id).is_none_or(|at| *at + DELAY < sys::elapsed()))
             };
