@@ -6,7 +6,8 @@ use anyhow::{Context, ensure};
 use skep_backend::Swarm;
 use skep_backend::control::LocalState;
 use skep_proto::model::autoscale::Autoscale;
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
@@ -56,6 +57,10 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
         ensure!(!is_held || waits, "the update of {name} is being monitored");
         let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
+    }
+    // The leader ends an apply whose manager was cut off, but only after a minute.
+    for document in state.documents().named_with_prefix(&Kind::Apply.prefix()) {
+        ensure!(document.read::<ApplyRecord>()?.stage != ApplyStage::Storing, "{} is being stored", document.path);
     }
     check(world)
 }
