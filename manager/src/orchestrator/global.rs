@@ -18,7 +18,7 @@ pub(super) fn plan(input: &Input<'_>, env: &mut Env<'_>) -> Plan {
         let is_wanted = takes_tasks(record) && suits(record, &input.service.spec.task);
         let current = input.service.spec_version;
         let mut replace = |version, start, restarts, env: &mut Env<'_>| {
-            let creation = input.create_of(version, Creation::on_node(node, start, restarts), env);
+            let creation = input.create_after(&slot, version, Creation::on_node(node, start, restarts), env);
             plan.groups.push(slot.replace(creation));
             replaced += 1;
         };

@@ -254,6 +254,17 @@ impl<'a> Input<'a> {
     /// Creates a task that gets the ordinary requests, in place of those of the slot.
     pub(crate) fn create_serving(&self, slot: &Slot<'_>, creation: Creation, env: &mut Env<'_>) -> Change {
         let version = self.stable_version().unwrap_or_else(|| revision::of_replacement(self, slot, creation.slot));
+        self.create_after(slot, version, creation, env)
+    }
+
+    /// Creates the next task of a slot. Failures of an earlier spec neither delay the one in force nor count against it.
+    fn create_after(&self, slot: &Slot<'_>, version: u64, mut creation: Creation, env: &mut Env<'_>) -> Change {
+        if version == self.service.spec_version && slot.is_outdated(self.service) {
+            creation.restarts.clear();
+            if matches!(creation.start, Start::At(_)) {
+                creation.start = Start::Now;
+            }
+        }
         self.create_of(version, creation, env)
     }
 

@@ -72,6 +72,29 @@ fn a_failed_task_is_replaced_after_the_delay_and_stays_in_the_history() {
 }
 
 #[test]
+fn a_new_spec_does_not_inherit_the_back_off_of_the_one_that_kept_crashing() {
+    for mode in [ServiceMode::Replicated { replicas: 1 }, ServiceMode::Global] {
+        let mut world = World::new().nodes(1);
+        let id = replicated(&mut world, 1, |spec| spec.mode = mode);
+        world.settle();
+        let seconds_to_restart = |world: &mut World| {
+            world.end(&world.running(id)[0], TaskState::Failed, "exit");
+            world.settle();
+            let mut seconds = 0;
+            while world.running(id).is_empty() && seconds < 300 {
+                world.pass(Duration::from_secs(1));
+                seconds += 1;
+            }
+            seconds
+        };
+        let pauses = [(); 6].map(|()| seconds_to_restart(&mut world));
+        assert!(pauses[5] > 10, "{pauses:?}");
+        change_args(&mut world, id, "fixed");
+        assert_eq!([(); 2].map(|()| seconds_to_restart(&mut world)), [0, 5], "{mode:?}");
+    }
+}
+
+#[test]
 fn attempts_are_limited_by_the_restart_policy() {
     let mut world = World::new().nodes(1);
     let policy = RestartPolicy {
