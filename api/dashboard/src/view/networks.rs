@@ -66,7 +66,7 @@ fn service_counts(overview: &Overview) -> Vec<usize> {
     let mut counts = vec![0; overview.networks.len()];
     for ServiceOverview { service, .. } in &overview.services {
         let attached = service.spec.task.networks.iter().filter_map(|network| positions.get(&network.target).copied());
-        let published = ingress.filter(|_| !service.endpoint.ports.is_empty());
+        let published = if service.endpoint.ports.is_empty() { None } else { ingress };
         for position in attached.chain(published).collect::<HashSet<_>>() {
             counts[position] += 1;
         }
