@@ -227,7 +227,7 @@ fn a_stack_of_the_stock_client_is_the_same_and_is_taken_over(lab: &Lab) {
     let exported = project.skep(&["stack", "export", "both", "-o", "compose"]).unwrap();
     let export = project.write("export.yml", &exported);
     let said = project.skep(&["stack", "diff", "--stack", "both", "-f", export.to_str().unwrap()]).unwrap();
-    assert_eq!(said, "stack both: no changes\n", "{exported}");
+    assert_eq!(said, "stack both: no changes\n");
     for (name, expected) in services.into_iter().zip(of_docker) {
         assert_eq!(normalised(&project.spec(name)["Spec"]), expected, "{name}");
     }

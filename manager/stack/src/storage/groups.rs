@@ -9,7 +9,7 @@ use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
 
 use super::devices::devices;
-use super::{Project, Shared, Tie};
+use super::{Project, Shared, Tie, constraints};
 
 #[derive(Default)]
 struct Group {
@@ -189,11 +189,7 @@ impl Project<'_> {
         group.owners.len() <= 1
             && group.members.iter().map(|member| &self.members[*member]).all(|member| {
                 let needs = |spec: &ServiceSpec| {
-                    (
-                        spec.mode,
-                        spec.task.resources.reservations.clone().unwrap_or_default(),
-                        spec.task.placement.constraints.clone(),
-                    )
+                    (spec.mode, spec.task.resources.reservations.clone().unwrap_or_default(), constraints(spec))
                 };
                 member.present.as_ref().is_some_and(|present| needs(&present.spec) == needs(&member.spec))
             })

@@ -33,13 +33,14 @@ mod relative;
 mod tests;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_plan::checkout::Checkout;
 use skep_plan::{How, Prune, Refusal, Wanted, listed};
 use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::container::Mount;
 use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
 use skep_proto::model::stack::storage::{StackStorage, slug};
@@ -322,6 +323,11 @@ impl Member {
     fn restrict(&mut self, nodes: &BTreeSet<NodeId>) {
         self.allowed = Some(self.allowed.take().map_or_else(|| nodes.clone(), |allowed| &allowed & nodes));
     }
+}
+
+/// For comparisons, in which spacing and order make no difference. Admission refuses invalid ones.
+fn constraints(spec: &ServiceSpec) -> HashSet<Constraint> {
+    spec.task.placement.constraints.iter().filter_map(|text| constraint::parse(text).ok()).collect()
 }
 
 /// The rest of `path` after `root`: empty, or `/a/b`.

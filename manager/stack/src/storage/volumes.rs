@@ -9,7 +9,7 @@ use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use super::empty_start::Beside;
-use super::{Project, Shared, Tie};
+use super::{Project, Shared, Tie, constraints};
 
 /// The mounts of one volume.
 struct Use {
@@ -81,7 +81,7 @@ impl Project<'_> {
     fn check_reach(&mut self, name: &str, user: usize) {
         let (member, alone) = (&self.members[user], [user].into());
         let is_moved = member.present.as_ref().is_some_and(|present| {
-            present.spec.task.placement.constraints != member.spec.task.placement.constraints
+            constraints(&present.spec) != constraints(&member.spec)
                 && present.spec.mounts().any(|mount| mount.source == name)
         });
         let had = member.present.iter().flat_map(|present| self.nodes_of(present));

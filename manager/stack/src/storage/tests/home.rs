@@ -26,12 +26,17 @@ fn new_data_and_the_hosts_network_go_where_the_stack_has_data() {
 
 #[test]
 fn a_copy_that_is_reported_after_the_apply_changes_no_service() {
-    let (mut site, services) = (Site::new(), ["db: volumes: ['v:/v']"]);
-    for node in ["w1", "w2"] {
-        site.put_volume(node, "demo_v");
-        site.apply(&services, "v: ").unwrap();
+    // An export sorts the constraints, and drops their spaces.
+    let written = "node.labels.b != x, node.labels.a != x";
+    for (first, second) in [("", ""), (written, written), (written, "node.labels.a!=x, node.labels.b!=x")] {
+        let mut site = Site::new();
+        for (node, constraints) in [("w1", first), ("w2", second)] {
+            site.put_volume(node, "demo_v");
+            let db = format!("db: volumes: ['v:/v'], deploy: {{placement: {{constraints: [{constraints}]}}}}");
+            site.apply(&[&db], "v: ").unwrap();
+        }
+        assert_eq!(site.changes, 0, "{second}: {}", site.text);
     }
-    assert_eq!(site.changes, 0, "{}", site.text);
 }
 
 #[test]
