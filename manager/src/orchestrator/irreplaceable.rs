@@ -152,10 +152,15 @@ impl Hold {
         if has_standby {
             return;
         }
-        // After a replacement has failed beside the kept task, the restart policy decides on the next one.
-        let failed = slot.newest().filter(|(_, row)| row.is_dead() && row.desired == TaskState::Running);
+        // After a replacement has failed beside the kept task, the restart policy decides on the next one. Failures of
+        // another spec do not count.
+        let counts = |row: &TaskRow| row.spec_version == version;
+        let failed = slot.newest().filter(|(_, row)| counts(row) && row.is_dead() && row.desired == TaskState::Running);
         let restarts = match failed.map(|(handle, row)| slot::decide(input.state, handle, row, env.now)) {
-            None => input.state.extra(kept).map(|extra| extra.restarts.clone()).unwrap_or_default(),
+            None if input.state.row_at(kept).is_some_and(counts) => {
+                input.state.extra(kept).map(|extra| extra.restarts.clone()).unwrap_or_default()
+            }
+            None => Vec::new(),
             Some(Decision::Leave) => return,
             Some(Decision::Wait { until }) => return plan.recheck(until),
             Some(Decision::Replace { at, .. }) if at > env.now => return plan.recheck(at),

@@ -60,6 +60,27 @@ fn a_task_outlives_the_absence_of_its_node_whichever_filter_refuses_the_other_no
 }
 
 #[test]
+fn crashes_of_a_kept_task_are_no_crash_loop_of_the_next_spec() {
+    let (mut world, id) = settled(1, 1, |_| {});
+    for _ in 0..4 {
+        world.end(&world.running(id)[0], TaskState::Failed, "exit");
+        world.settle();
+        for _ in 0..60 {
+            if world.running(id).is_empty() {
+                world.pass(std::time::Duration::from_secs(1));
+            }
+        }
+    }
+    let task = world.running(id).remove(0);
+    set_state(&mut world, &[task.node.unwrap()], NodeState::Down);
+    world.update_service(id, |service| service.spec.task.containers[0].args = vec!["fixed".into()]);
+    world.settle();
+    let rollout = crate::orchestrator::rollout::of(&world.view(), &world.service(id).unwrap(), world.now);
+    assert!(rollout.waiting.is_some(), "the standby has the new spec");
+    assert_eq!(rollout.looping_at, None);
+}
+
+#[test]
 fn a_node_with_a_full_disk_is_no_reason_to_stop_a_task() {
     let (mut world, id) = settled(1, 1, |_| {});
     world.add_node("full", |node| node.description.health.get_or_insert_default().disk_full = true);
