@@ -114,8 +114,8 @@ fn summary(state: &State) -> BTreeMap<String, String> {
         (node.id.to_string(), format!("node {name} {:?} {availability:?} {role:?} {raft_id:?}", node.state))
     });
     let services = state.services().values().map(|service| {
-        let (name, update) =
-            (&service.spec.annotations.name, service.update_status.as_ref().map(|status| status.state));
+        let name = &service.spec.annotations.name;
+        let update = service.update_status.as_ref().map(|status| (status.state, &status.message));
         (service.id.to_string(), format!("service {name} v{} {:?} {update:?}", service.spec_version, service.spec.mode))
     });
     let tasks = state.tasks().map(|task| {

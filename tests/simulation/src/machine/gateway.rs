@@ -51,7 +51,7 @@ impl Gateway for Proxy {
         let Some(at) = self.busy.values().copied().chain(report_at).min() else { return std::future::pending().await };
         sleep_until(at).await;
         self.busy.retain(|_, until| *until > at);
-        let is_due = self.report_at.take_if(|due| *due <= at).is_some();
+        let is_due = self.report_at.take_if(|due| *due <= at).is_some() && has_clients;
         Some(self.orders.services.values().filter(|_| is_due).filter_map(|service| invent(service)).collect())
     }
 }
