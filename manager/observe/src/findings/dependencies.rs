@@ -25,6 +25,8 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     let update = service.service.update_status.as_ref().filter(|_| service.is_updating() || service.is_paused());
     let prepared = own_tasks(service).filter(|task| is_prepared(task)).map(|task| task.meta.created_at);
     let since = update.map(|update| update.started_at).or(prepared.min()).unwrap_or(service.service.meta.updated_at);
+    // Another update does not end the wait of a service that has never started.
+    let since = if update.is_some() && has_never_started(service) { service.service.meta.created_at } else { since };
     if overview.now.since(since) < GRACE && !service.is_paused() {
         return None;
     }
@@ -59,6 +61,14 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     }
     let outcome = if is_down || service.is_paused() { Outcome::Failed } else { Outcome::Warning };
     Some(Finding { outcome, problem, cause: cause.into(), advice, since, ..about_service(code, service) })
+}
+
+/// A service that a user or the autoscaler had scaled to 0 has no history of tasks either.
+fn has_never_started(service: &ServiceOverview) -> bool {
+    let mode = service.service.previous.as_ref().map(|previous| previous.spec.mode);
+    service.tasks.is_empty()
+        && service.service.decision.is_none()
+        && matches!(mode, Some(ServiceMode::Replicated { replicas: 1.. }))
 }
 
 fn is_prepared(task: &Task) -> bool {
@@ -129,7 +139,7 @@ fn why(overview: &Overview, dependency: &Dependency) -> &'static str {
 mod tests {
     use skep_proto::labels::DEPENDS_ON_LABEL;
     use skep_proto::model::release::Release;
-    use skep_proto::model::service::{UpdateState, UpdateStatus};
+    use skep_proto::model::service::{PreviousSpec, UpdateState, UpdateStatus};
 
     use super::*;
     use crate::findings::{self, Outputs};
@@ -173,6 +183,23 @@ mod tests {
             let status = UpdateStatus { state, started_at, completed_at: None, message: message.clone() };
             world.services[0].update_status = Some(status);
             assert_eq!(found(&world), [(outcome, problem.into())]);
+        }
+    }
+
+    #[test]
+    fn another_update_does_not_hide_that_a_service_has_never_started() {
+        let outage = (Outcome::Failed, "web waits for db, which does not exist".to_owned());
+        for (replicas, expected) in [(1, vec![outage]), (0, vec![])] {
+            let mut world = world("db:service_started", TaskState::Ready);
+            world.tasks.clear();
+            world.now.0 += 60_000;
+            let (web, state, started_at) = (&mut world.services[0], UpdateState::Updating, world.now);
+            let mut spec = web.spec.clone();
+            spec.mode = ServiceMode::Replicated { replicas };
+            web.previous = Some(Box::new(PreviousSpec { spec, spec_version: 0 }));
+            web.meta.updated_at = started_at;
+            web.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message: String::new() });
+            assert_eq!(found(&world), expected, "it had {replicas} replicas");
         }
     }
 
