@@ -28,6 +28,8 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     managers(world, state)?;
     let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
     world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
+    // A release may wait for an operator, but its apply ends, and may remove the service that waits.
+    no_apply_is(ApplyStage::Running, state)?;
     let stack_waits = stack_waits(world, state);
     state
         .services()
@@ -62,10 +64,15 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
     // The log's time never goes back. After a leader's clock was ahead, timers begin to run when that time has come.
     ensure!(state.now() <= WallClock::TRUE.now(), "the log's time is ahead");
     // The leader ends an apply whose manager was cut off, but only after a minute.
-    for document in state.documents().named_with_prefix(&Kind::Apply.prefix()) {
-        ensure!(document.read::<ApplyRecord>()?.stage != ApplyStage::Storing, "{} is being stored", document.path);
-    }
+    no_apply_is(ApplyStage::Storing, state)?;
     check(world)
+}
+
+fn no_apply_is(stage: ApplyStage, state: &Observed) -> anyhow::Result<()> {
+    for document in state.documents().named_with_prefix(&Kind::Apply.prefix()) {
+        ensure!(document.read::<ApplyRecord>()?.stage != stage, "{} is {stage:?}", document.path);
+    }
+    Ok(())
 }
 
 /// Whether a task is prepared, and may not start yet.
