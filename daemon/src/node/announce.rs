@@ -25,6 +25,8 @@ const CULPRITS_INTERVAL: Duration = Duration::from_secs(20);
 const CONTESTED_INTERVAL: Duration = Duration::from_secs(1);
 /// Between two checks of the node's volumes.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(1);
+/// The same in the second after a change: a new volume soon has content, and many new ones share a report.
+const CHANGED_VOLUMES_INTERVAL: Duration = Duration::from_millis(100);
 /// Between two checks of the node's addresses, when its links do not change.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(30);
 /// From a change of the links to the check of the addresses, since changes seldom come alone.
@@ -34,12 +36,15 @@ const ADDRESSES_DEBOUNCE: Duration = Duration::from_secs(1);
 /// several ways and their list is in memory.
 pub async fn volumes(services: Arc<NodeServices>, describe: watch::Sender<NodeDescription>, stop: CancellationToken) {
     let mut interval = tokio::time::interval(VOLUMES_INTERVAL);
+    let mut changed_at: Option<Instant> = None;
     loop {
+        let has_just_changed = changed_at.is_some_and(|at| at.elapsed() < VOLUMES_INTERVAL);
         tokio::select! {
             () = stop.cancelled() => return,
             _ = interval.tick() => {}
-            // The tasks of a volume that moves are down until it is reported.
-            () = services.volumes.moved() => {}
+            () = tokio::time::sleep(CHANGED_VOLUMES_INTERVAL), if has_just_changed => {}
+            // Until it is reported, a new volume counts as shared storage, and the tasks of a moved one are down.
+            () = services.volumes.changed(), if !has_just_changed => changed_at = Some(Instant::now()),
         }
         let (pinned, local, plugins) = (services.pinned_volumes(), services.local_volumes(), services.plugins());
         // A volume that has had content is not read again.

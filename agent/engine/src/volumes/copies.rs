@@ -146,7 +146,7 @@ impl Volumes {
             self.0.forget(&mut volumes, name);
             volumes.insert(name.to_owned(), volume_of(&self.0.root, name, metadata));
             self.0.seals().insert(name.to_owned(), epoch);
-            self.0.moved.notify_one();
+            self.0.changed.notify_one();
         }
         sync(&self.0.root)?;
         if dir.exists() { self.keep_as_snapshot(dir, name, &replaced_name(epoch)) } else { Ok(()) }

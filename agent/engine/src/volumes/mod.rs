@@ -144,8 +144,8 @@ struct Inner {
     /// The epochs of sealed volumes. Locked after `volumes`.
     seals: Mutex<BTreeMap<String, u64>>,
     leases: Leases,
-    /// A move has brought or taken a volume.
-    moved: Notify,
+    /// See [`Volumes::changed`].
+    changed: Notify,
     /// Of moves to this node, backups and restores.
     progress: watch::Sender<BTreeMap<String, MoveProgress>>,
     /// The moments whose data the standby copies have.
@@ -179,7 +179,7 @@ impl Volumes {
             let plugins = plugin::Places::default();
             let leases = Leases::read(&root, volumes.keys());
             let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
-            let (mounting, moved, progress, standbys, pauses) = Default::default();
+            let (mounting, changed, progress, standbys, pauses) = Default::default();
             Ok(Self(Arc::new(Inner {
                 root,
                 clock,
@@ -188,7 +188,7 @@ impl Volumes {
                 plugins,
                 seals,
                 leases,
-                moved,
+                changed,
                 progress,
                 standbys,
                 pauses,
@@ -270,6 +270,11 @@ impl Volumes {
             _ => inner.create_plugged(new),
         })
         .await
+    }
+
+    /// Resolves when a local volume has been created, moved or restored since the last call. For one caller.
+    pub async fn changed(&self) {
+        self.0.changed.notified().await;
     }
 
     /// Removes a volume and its content. `containers` are the ids of the containers that use it. With `force`, a
@@ -383,7 +388,7 @@ impl Inner {
         // Independent of the daemon's umask, because processes of any user must be able to read the volume.
         fs::set_permissions(&content, fs::Permissions::from_mode(0o755))
             .map_err(|e| storage("create directory", &content, e))?;
-        self.save(&mut volumes, &tmp, new)
+        self.save(&mut volumes, &tmp, new).inspect(|_| self.changed.notify_one())
     }
 
     /// Writes a volume's description into its temporary directory, and puts that in place.

@@ -34,11 +34,6 @@ impl Volumes {
             .collect()
     }
 
-    /// Resolves when a move has brought or taken a volume since the last call. For one caller.
-    pub async fn moved(&self) {
-        self.0.moved.notified().await;
-    }
-
     /// How far moves to this node, backups and restores are, by name.
     pub fn progress(&self) -> BTreeMap<String, MoveProgress> {
         self.0.progress.borrow().clone()
@@ -121,7 +116,7 @@ impl Volumes {
         check_free(&volumes, name)?;
         self.0.save(&mut volumes, &dir, NewVolume { name: name.to_owned(), labels, ..NewVolume::default() })?;
         self.0.seals().insert(name.to_owned(), epoch);
-        self.0.moved.notify_one();
+        self.0.changed.notify_one();
         Ok(())
     }
 
@@ -141,7 +136,7 @@ impl Volumes {
         fs::rename(&dir, &replica).map_err(|e| storage("rename", &dir, e))?;
         self.0.forget(&mut volumes, name);
         drop(volumes);
-        self.0.moved.notify_one();
+        self.0.changed.notify_one();
         sync(&self.0.root)
     }
 }

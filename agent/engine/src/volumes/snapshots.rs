@@ -74,7 +74,7 @@ impl Volumes {
             self.keep_as_snapshot(&dir, volume, name)?;
         }
         self.0.forget(&mut self.0.volumes(), volume);
-        self.0.moved.notify_one();
+        self.0.changed.notify_one();
         Ok(())
     }
 

@@ -1,3 +1,5 @@
+use futures_util::FutureExt;
+
 use super::*;
 
 async fn open(root: &Path) -> Volumes {
@@ -30,6 +32,16 @@ async fn a_volume_is_created_once_and_survives_a_restart() {
     let all = open(root.path()).await;
     assert_eq!(all.list(), [expected]);
     assert_eq!(fs::read_to_string(all.mount("data").await.unwrap().join("file")).unwrap(), "kept");
+}
+
+#[tokio::test]
+async fn a_new_volume_is_a_change_and_a_known_one_is_not() {
+    let root = tempfile::tempdir().unwrap();
+    let all = open(root.path()).await;
+    for is_new in [true, false] {
+        all.create(named("data")).await.unwrap();
+        assert_eq!(all.changed().now_or_never().is_some(), is_new);
+    }
 }
 
 #[tokio::test]

@@ -2,8 +2,8 @@
 //! only after a failover or a restore. The epoch of a record never falls. A shared volume has one writer for each slot,
 //! all on one machine.
 //!
-//! Data counts once the managers know of it: a node that is lost in the second before it reports a new volume
-//! takes that volume with it.
+//! Data counts once the managers know of it: a node that is lost before it reports a new volume takes that volume with
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

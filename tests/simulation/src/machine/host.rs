@@ -153,7 +153,7 @@ impl Host for Boot {
         parts.spawn(async move { served.run_until_cancelled(serve).await.unwrap_or_default() });
         let announce = async move {
             loop {
-                tokio::time::sleep(VOLUMES_INTERVAL).await;
+                _ = tokio::time::timeout(VOLUMES_INTERVAL, self.machine.containers.disk.created()).await;
                 let volumes = self.machine.containers.volumes();
                 describe
                     .send_if_modified(|known| std::mem::replace(&mut known.local_volumes, volumes.clone()) != volumes);

@@ -13,7 +13,7 @@ use skep_proto::model::transfer::TransferPeer;
 use skep_proto::model::{NodeId, TaskId};
 use skep_volumes::TransferError;
 use skep_volumes::moves::store::{Download, VolumeStore};
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 use tokio::time::sleep;
 
 use super::lock;
@@ -49,6 +49,7 @@ struct Disk {
     /// What each task found at its start, and the writes until then.
     found: Mutex<BTreeMap<(TaskId, String), (Content, Writes)>>,
     standbys: Mutex<BTreeMap<String, Generation>>,
+    created: Notify,
 }
 
 /// The standby copy of a volume.
@@ -73,8 +74,8 @@ struct Volume {
 
 impl Volumes {
     pub fn new(node: Arc<FakeNode>, machine: IpAddr) -> Self {
-        let (starts, volumes, found, standbys) = Default::default();
-        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys }))
+        let (starts, volumes, found, standbys, created) = Default::default();
+        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys, created }))
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -87,6 +88,11 @@ impl Volumes {
 
     pub fn create(&self, name: &str, user: TaskId) {
         lock(&self.0.volumes).entry(name.to_owned()).or_default().users.push(user);
+        self.0.created.notify_one();
+    }
+
+    pub async fn created(&self) {
+        self.0.created.notified().await;
     }
 
     /// `None` if one of the volumes is sealed, missing or without its lease. Nothing is sealed until the guard is dropped.
