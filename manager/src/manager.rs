@@ -48,7 +48,9 @@ use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
 use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
-use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
+use crate::store::{
+    Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store, entry_time,
+};
 use crate::volumes::protection::leases::Grants;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
@@ -202,8 +204,9 @@ impl Manager {
         let raft = Raft::start(raft, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
         let now = Arc::clone(&clock);
-        let proposer =
-            Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), Arc::clone(&now), Limits::default());
+        let (wall, log) = (Arc::clone(&clock), Arc::clone(&store));
+        let stamp = Arc::new(move || entry_time(wall(), log.view().now()));
+        let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
         let proposer: Arc<dyn Propose> = Arc::new(Proposals(proposer));
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
