@@ -30,7 +30,7 @@ fn schedule_ahead(overview: &Overview) -> Option<Finding> {
     let hours = overview.ahead.as_secs().div_ceil(3600);
     (overview.ahead > AHEAD).then(|| Finding {
         topic: "schedules".into(),
-        problem: format!("Scheduled jobs and backups may not run for {hours} hours"),
+        problem: format!("Scheduled jobs and backups may not run for {hours} hours, nor outages be reported"),
         cause: "A leader's clock was that far ahead of this manager's, and the cluster's time never goes back.".into(),
         advice: vec![Advice::text("Check the managers' clocks. Until then, start jobs and backups by hand")],
         since: overview.now,
