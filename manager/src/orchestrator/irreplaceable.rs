@@ -133,7 +133,7 @@ pub fn why_kept(state: &State, task: TaskId) -> Option<Reason> {
 }
 
 /// Whether a task waits for the other tasks of its slot to stop.
-fn is_standby(input: &Input<'_>, handle: u32, row: &TaskRow) -> bool {
+pub(super) fn is_standby(input: &Input<'_>, handle: u32, row: &TaskRow) -> bool {
     row.desired == TaskState::Ready && input.state.extra(handle).is_none_or(|extra| extra.start_ms == 0)
 }
 

@@ -9,6 +9,7 @@
 //! being updated, when the last one was done, and what has failed since the update began. A new leader continues from
 //! there.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use skep_proto::labels::OBJECT_LABEL;
@@ -18,9 +19,10 @@ use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, Updat
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary};
 
+use super::irreplaceable::is_standby;
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, MustMove, Start, desire, in_place, must_move, paced};
+use super::{Creation, Input, MustMove, Start, desire, in_place, must_move, paced, remove};
 use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
@@ -55,11 +57,24 @@ impl<'a> OccupiedSlot<'a> {
     fn is_updating(&self, service: &Service) -> bool {
         !self.is_outdated(service) && (!self.occupant.is_running || !self.occupant.older.is_empty())
     }
+
+    /// The new task, if it waits for the stop of an old one that could keep running.
+    fn waiting_successor(&self, input: &Input<'_>) -> Option<&'a TaskRow> {
+        let next = self.newest().filter(|next| is_standby(input, self.occupant.newest, next))?;
+        let stays = |row: &TaskRow| {
+            row.is_running() && row.spec_version != next.spec_version && must_move(input.state, row).is_none()
+        };
+        (!self.is_outdated(input.service) && self.tasks().any(|(_, row)| stays(row))).then_some(next)
+    }
 }
 
 /// Plans the update of the slots with live tasks. `replaced` further slots get a new task in the same plan, so they
 /// count as being updated.
 pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize, env: &mut Env<'_>, plan: &mut Plan) {
+    let early = out_of_turn(input, slots, replaced);
+    if !early.is_empty() {
+        return plan.groups.extend(early.into_iter().map(Group::of));
+    }
     if input.is_previous {
         return stop_older(input, slots, plan);
     }
@@ -112,8 +127,6 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     if outdated.iter().any(|slot| runs(&slot.occupant)) && super::dependency::is_migration(input.state, service) {
         return;
     }
-    let width =
-        if config.parallelism == 0 { usize::MAX } else { usize::try_from(config.parallelism).unwrap_or(usize::MAX) };
     // The delay begins when the last group was done.
     let last_done =
         slots.iter().filter(|s| !s.is_outdated(service)).filter_map(OccupiedSlot::newest).map(|r| r.updated_ms).max();
@@ -127,9 +140,36 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
             return;
         }
     }
-    for slot in outdated.into_iter().take(width.saturating_sub(updating)) {
+    for slot in outdated.into_iter().take(width(&config).saturating_sub(updating)) {
         replace(input, slot, input.order(&slot.slot, config.order), env, plan);
     }
+}
+
+/// The number of slots that may be updated at a time.
+fn width(config: &UpdateConfig) -> usize {
+    usize::try_from(config.parallelism).ok().filter(|width| *width > 0).unwrap_or(usize::MAX)
+}
+
+/// Removes waiting tasks that the update would not create now. When a lost node returns, all of its slots have a standby
+/// with the new spec, and each would stop the task that serves.
+fn out_of_turn(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize) -> Vec<Change> {
+    let service = input.service;
+    if Pace::of(service).is_some() {
+        return Vec::new();
+    }
+    let state = service.update_status.as_ref().map(|status| status.state);
+    let config = config_of(service, state == Some(UpdateState::RollbackStarted));
+    let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
+    let mut waiting = Vec::from_iter(slots.iter().filter_map(|slot| Some((slot, slot.waiting_successor(input)?))));
+    waiting.sort_by_key(|(slot, next)| (next.state, Reverse(slot.number)));
+    // A pull is not given up: its task is judged when it is prepared.
+    waiting.retain(|(_, next)| !matches!(next.state, TaskState::Accepted | TaskState::Preparing));
+    let updating = slots.iter().filter(|slot| slot.is_updating(service)).count() + replaced;
+    let surplus =
+        if is_paused || canary::share(service).is_some() { updating } else { updating.saturating_sub(width(&config)) };
+    let starts_first = |slot: &OccupiedSlot<'_>| input.order(&slot.slot, config.order) == UpdateOrder::StartFirst;
+    let early = waiting.into_iter().enumerate().filter(|(rank, (slot, _))| *rank < surplus || starts_first(slot));
+    early.filter_map(|(_, (slot, next))| remove(slot.occupant.newest, next)).collect()
 }
 
 /// Whether a Deployment with the strategy `Recreate` has a task of another spec that may still run. For Docker's services
@@ -197,9 +237,7 @@ pub(super) fn stop_older(input: &Input<'_>, slots: &[OccupiedSlot<'_>], plan: &m
 /// The stops of a slot's older tasks that are due.
 pub(super) fn handover(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> Vec<Group> {
     let Some(newest) = slot.newest() else { return Vec::new() };
-    let starts_after_others = newest.desired == TaskState::Ready
-        && input.state.extra(slot.occupant.newest).is_none_or(|extra| extra.start_ms == 0)
-        && !input.waits;
+    let starts_after_others = is_standby(input, slot.occupant.newest, newest) && !input.waits;
     let serves = || Pace::of(input.service).is_none() || paced::is_available(input, slot.occupant.newest);
     let is_due = |(handle, row): &(u32, &TaskRow)| {
         slot.occupant.older.contains(handle)

@@ -1,4 +1,4 @@
-use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::service::{PortConfig, Protocol, PublishMode, UpdateConfig, UpdateOrder};
 use skep_proto::model::task::Reservations;
 use skep_proto::model::{NodeId, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskId, TaskState};
 
@@ -78,6 +78,27 @@ fn crashes_of_a_kept_task_are_no_crash_loop_of_the_next_spec() {
     let rollout = crate::orchestrator::rollout::of(&world.view(), &world.service(id).unwrap(), world.now);
     assert!(rollout.waiting.is_some(), "the standby has the new spec");
     assert_eq!(rollout.looping_at, None);
+}
+
+#[test]
+fn an_update_keeps_its_parallelism_and_order_when_a_lost_node_returns() {
+    use UpdateOrder::{StartFirst, StopFirst};
+    for (order, parallelism, least) in [(StopFirst, 1, 3), (StopFirst, 2, 2), (StopFirst, 0, 0), (StartFirst, 1, 4)] {
+        let config = UpdateConfig { parallelism, order, ..UpdateConfig::default() };
+        let (mut world, id) = settled(1, 4, |spec| spec.update = Some(config));
+        let (before, node) = (running(&world, id), world.running(id)[0].node.unwrap());
+        set_state(&mut world, &[node], NodeState::Down);
+        world.update_service(id, |service| service.spec.task.containers[0].args = vec!["next".into()]);
+        world.settle();
+        world.update_node(node, |node| node.state = NodeState::Ready);
+        let serving = (0..100).map(|_| {
+            let groups = world.plans().groups.into_iter().chain(world.agent_reports()).collect();
+            world.propose(groups);
+            world.running(id).len()
+        });
+        assert_eq!(serving.min(), Some(least), "{order:?}, {parallelism} at a time");
+        assert_eq!(running(&world, id).iter().filter(|task| !before.contains(task)).count(), 4);
+    }
 }
 
 #[test]
