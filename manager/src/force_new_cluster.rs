@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Stored;
 use skep_proto::model::document::records::ApiSetting;
-use skep_proto::model::feature::Feature;
+use skep_proto::model::feature::{CLUSTER_VERSION, Feature};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::{
     Annotations, Availability, Cluster, Document, DocumentId, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
@@ -83,6 +83,8 @@ impl Backup {
     pub async fn write(mut self, config: &Config, now: Timestamp) -> Result<Vec<Dropped>, ManagerError> {
         let disk = Arc::new(open(&config.dir)?);
         let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
+        // The planners begin before this node has described itself, and must keep to the rules of the backup.
+        let cluster_version = self.state.cluster_version().min(CLUSTER_VERSION);
         let own = Node {
             id: config.node,
             meta: Meta::default(),
@@ -92,7 +94,7 @@ impl Backup {
                 availability: Availability::Active,
             },
             index: 0,
-            description: NodeDescription::default(),
+            description: NodeDescription { cluster_version, ..NodeDescription::default() },
             state: NodeState::Unknown,
             message: String::new(),
             address: Some(config.advertise.ip()),

@@ -13,9 +13,10 @@ impl Invariant for ClusterVersion {
         "the cluster version never falls"
     }
 
-    fn on_state(&mut self, _: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
+    fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         let (before, after) = (before.cluster_version(), after.cluster_version());
         ensure!(before <= after, "it was {before}, and is {after}");
+        ensure!(before > 0 || world.forgotten == 0, "a recovered cluster has begun with version 0");
         Ok(())
     }
 }
