@@ -197,6 +197,13 @@ fn served_until(overview: &Overview, service: &ServiceOverview, task: &Task) -> 
         && task.in_place().is_some_and(|status| {
             status.last_runs().all(|(_, run)| status.ends() < ATTEMPTS || run.finished_at.since(run.started_at) > GRACE)
         });
+    // The task of a lost node gets a successor at once, but is stopped only when that has a node.
+    if was_ready && !is_live(task) && node_of(overview, task).is_some_and(NodeOverview::is_lost) {
+        let age = |task: &Task| (place_of(task), task.meta.created_at, task.id);
+        let next = service.tasks.get(service.tasks.partition_point(|other| age(other) <= age(task)));
+        let replaced_at = next.filter(|next| place_of(next) == place_of(task)).map(|next| next.meta.created_at);
+        return replaced_at.into_iter().chain([task.meta.updated_at]).min();
+    }
     (is_stopping || has_worked || was_ready).then_some(task.meta.updated_at)
 }
 

@@ -1,5 +1,6 @@
 use skep_proto::model::NodeState;
 use skep_proto::model::node::NodeHealth;
+use skep_proto::model::status::PodPhase;
 
 use super::*;
 use crate::findings::{self, Outputs};
@@ -43,6 +44,21 @@ fn a_task_that_is_stuck_in_any_state_is_named_after_a_minute() {
         pass(&mut world, 1);
         assert!(problems(&world)[0].starts_with("web is not running: its task on w1"), "{state:?}");
     }
+}
+
+#[test]
+fn the_late_stop_of_a_task_on_a_lost_node_does_not_restart_the_minute() {
+    let mut world = World::new(&["m1", "w1"]);
+    let web = world.add_service("web", 1).with(|service| service.spec.task.restarts_in_place = true);
+    web.task(1, "w1", TaskState::Running);
+    pass(&mut world, 600);
+    world.node("w1").state = NodeState::Down;
+    replace(&mut world, TaskState::Running).node = Some(world.nodes[0].id);
+    pass(&mut world, 59);
+    (world.tasks[0].status.pod, world.tasks[0].meta.updated_at) = (Some(PodPhase::Ready.into()), world.now);
+    assert_eq!(problems(&world), [""; 0]);
+    pass(&mut world, 1);
+    assert!(problems(&world)[0].starts_with("web is not running: its task on m1"));
 }
 
 #[test]
