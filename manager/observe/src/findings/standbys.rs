@@ -35,7 +35,8 @@ fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let has_owner = overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
     let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
     let down = || record.standbys.iter().find_map(|standby| down(overview, record, standby));
-    let standby = if has_owner { missing(record).or_else(failing).or_else(down) } else { orphaned(overview, record) };
+    let standby =
+        if has_owner { missing(overview, record).or_else(failing).or_else(down) } else { orphaned(overview, record) };
     [failed_recovery(overview, record), standby, no_backup(record)].into_iter().flatten().collect()
 }
 
@@ -66,11 +67,17 @@ fn orphaned(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     })
 }
 
-fn missing(record: &ClusterVolume) -> Option<Finding> {
-    let (name, wanted, present) = (record.name(), record.protection().standbys, record.standbys.len());
+fn missing(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let (name, wanted) = (record.name(), record.protection().standbys);
+    let present = record.standbys.iter().filter(|standby| overview.node_of(standby.node).is_some()).count();
     let has = if present == 0 { "no standby".to_owned() } else { format!("{present} of {wanted} standbys") };
     let why = if record.is_busy() { "none is placed while it is moved or restored" } else { "no suitable node" };
-    (present < wanted && record.inherited.is_none()).then(|| Finding {
+    // The stack has the finding if its policy gets no standby at all, except during a restore.
+    let is_of_stack = present == 0
+        && record.recovery.is_none()
+        && record.inherited.is_some()
+        && !record.own_labels().contains_key(STANDBY_LABEL);
+    (present < wanted && !is_of_stack).then(|| Finding {
         outcome: Outcome::Failed,
         problem: format!("The volume {name} has {has}: {why}"),
         cause: format!(
@@ -201,6 +208,26 @@ mod tests {
         assert_eq!(problems(&world, &record), ["Failed: The volume data has no standby: no suitable node"]);
         world.node("m1").state = NodeState::Down;
         assert_eq!(problems(&world, &record), [""; 0]);
+    }
+
+    #[test]
+    fn a_protected_stack_with_fewer_standbys_than_it_asks_for_is_a_finding() {
+        let (world, mut record) = cluster();
+        record.labels.remove(STANDBY_LABEL);
+        let labels = [(STANDBY_LABEL.to_owned(), "2".to_owned())].into();
+        record.inherited = Some(Inherited { stack: "shop".into(), labels, is_gathered: true });
+        assert_eq!(problems(&world, &record), ["Failed: The volume data has 1 of 2 standbys: no suitable node"]);
+        record.standbys.clear();
+        assert_eq!(problems(&world, &record), [""; 0], "the stack has that finding");
+        record.settings.insert(STANDBY_LABEL.into(), "1".into());
+        assert_eq!(problems(&world, &record), ["Failed: The volume data has no standby: no suitable node"]);
+    }
+
+    #[test]
+    fn a_standby_on_a_removed_node_is_missing() {
+        let (mut world, record) = cluster();
+        world.nodes.remove(1);
+        assert_eq!(problems(&world, &record), ["Failed: The volume data has no standby: no suitable node"]);
     }
 
     #[test]

@@ -135,7 +135,8 @@ fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken:
             && node.spec.availability == Availability::Active
             // The files of a database may not suit another architecture.
             && node.description.platform == owner.description.platform
-&& !node.is_shutting_down()            && check_node(node).is_ok()
+            && !node.is_shutting_down()
+            && check_node(node).is_ok()
             && group.check_target(node).is_ok()
             && !is_cleaning(node)
     });
