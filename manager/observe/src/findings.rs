@@ -10,6 +10,7 @@ mod failure;
 mod gateway;
 mod health;
 mod in_place;
+mod left_behind;
 mod limits;
 mod nodes;
 mod outage;
@@ -67,6 +68,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(repositories::find(overview));
     found.extend(settings::find(overview));
     found.extend(split::find(overview));
+    found.extend(left_behind::find(overview));
     found.extend(backups::of_state(overview));
     found.extend(protection::find(overview));
     found.extend(exposure::find(overview));

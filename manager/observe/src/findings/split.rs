@@ -68,14 +68,15 @@ fn source(mount: &Mount) -> Option<Source<'_>> {
     }
 }
 
-fn is_per_node(service: &Service, mount: &Mount) -> bool {
+pub(super) fn may_start_empty(service: &Service) -> bool {
     let policy = service.spec.annotations.labels.get(VOLUME_POLICY_LABEL);
+    policy.is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
+}
+
+fn is_per_node(service: &Service, mount: &Mount) -> bool {
     // An apply has found that path on a network file system, or has bound its writers to a node.
     let is_shared = mount.host_path().is_some() && service.spec.storage.iter().any(|own| own.nodes.len() != 1);
-    is_spread(&service.spec)
-        || is_shared
-        || mount.is_per_node()
-        || policy.is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
+    is_spread(&service.spec) || is_shared || mount.is_per_node() || may_start_empty(service)
 }
 
 /// Replicas of one service with a copy each are Swarm's way, and no finding.

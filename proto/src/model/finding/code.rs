@@ -170,7 +170,7 @@ codes! {
         FloatingAddressFailing(Node): "warning; failed on the node that has the lease",
     }
     "Volumes and standbys" {
-        /// Services of a stack mount one name on different nodes, and do not see each other's files.
+        /// Services of a stack, or a task and its successor, have used one name on different nodes.
         StorageSplit(Volume, HostPath): "warning",
         /// A volume's labels protect nothing, because another node has a volume of that name, or its name changes.
         VolumeNameAmbiguous(Volume): "failed",

@@ -1,0 +1,112 @@
+//! Findings about data that a task has written on a node, and that its successor runs without.
+//!
+//! A node that is cut off cannot report a new volume. The managers learn of it when the node returns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::command_line::quote;
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Advice, Code, Finding, Object};
+use skep_proto::model::{ClusterVolume, Task, TaskState};
+
+use super::about_volume;
+use super::split::may_start_empty;
+use crate::overview::{NodeOverview, Overview, is_live};
+
+pub fn find(overview: &Overview) -> Vec<Finding> {
+    let recorded = BTreeSet::from_iter(overview.volumes.iter().map(|record| (record.name(), record.owner)));
+    let mut of_slot: BTreeMap<(&str, u32), Vec<&ClusterVolume>> = BTreeMap::new();
+    // Without standbys, an epoch means that the copy was chosen or moved.
+    for record in overview.volumes.iter().filter(|record| record.epoch == 0 || !record.standbys.is_empty()) {
+        record.users.iter().for_each(|user| of_slot.entry((&user.service, user.slot)).or_default().push(record));
+    }
+    let services = BTreeSet::from_iter(of_slot.keys().map(|(service, _)| *service));
+    let users = overview.services.iter().filter(|one| services.contains(one.name()));
+    let mut found = BTreeMap::new();
+    for one in users.filter(|one| !may_start_empty(&one.service)) {
+        for task in one.tasks.iter().filter(|task| !is_live(task) && task.status.state != TaskState::Rejected) {
+            let Some(node) = task.node.and_then(|node| overview.node_of(node)).filter(|node| node.is_ready()) else {
+                continue;
+            };
+            let has_data =
+                |name| node.node.description.has_volume(name) && !node.node.description.is_volume_empty(name);
+            for record in of_slot.get(&(one.name(), task.slot)).into_iter().flatten() {
+                let is_known = recorded.contains(&(record.name(), node.node.id))
+                    || record.leftovers.iter().any(|left| left.node == node.node.id);
+                if !is_known && writes(task, record.name()) && has_data(record.name()) {
+                    found.entry(record.name()).or_insert_with(|| finding(one.name(), record, node));
+                }
+            }
+        }
+    }
+    found.into_values().collect()
+}
+
+fn writes(task: &Task, volume: &str) -> bool {
+    let names = |source: &str| source.split_once("{{").map_or(source == volume, |(start, _)| volume.starts_with(start));
+    let mut mounts = task.spec.containers.iter().flat_map(|container| &container.mounts);
+    mounts.any(|mount| mount.local_volume().is_some_and(names) && !mount.read_only && !mount.is_per_node())
+}
+
+fn finding(service: &str, record: &ClusterVolume, earlier: &NodeOverview) -> Finding {
+    let (name, present, earlier) = (record.name(), record.owner_name.as_str(), earlier.name());
+    let go_back = format!("skep volume use {} {} --instead-of {}", quote(name), quote(earlier), quote(present));
+    Finding {
+        outcome: Outcome::Warning,
+        affected: vec![Object::Service(service.to_owned())],
+        problem: format!("The service {service} uses the volume {name} on {present}, and has left data on {earlier}"),
+        cause: format!(
+            "Its task was replaced while the managers had no record of the copy on {earlier}. skep never merges copies."
+        ),
+        advice: vec![
+            Advice::text(&format!("Copy what you need from {earlier}, then remove the volume there")),
+            Advice::command("Or stop the service, and return to the earlier copy", go_back),
+        ],
+        since: record.meta.created_at,
+        ..about_volume(Code::StorageSplit, name, "left-behind")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::labels::VOLUME_POLICY_LABEL;
+    use skep_proto::model::container::{Mount, MountKind};
+    use skep_proto::model::volume::{EMPTY, FOLLOW, VolumeUser};
+
+    use super::*;
+    use crate::overview::testing::{Observed, World, volume};
+
+    /// Of a service that ran on w1 and now runs on m1, with a volume on both.
+    fn problems(policy: &str, change: fn(&mut World, &mut Vec<ClusterVolume>)) -> Vec<String> {
+        let mut world = World::new(&["m1", "w1"]);
+        world.nodes.iter_mut().for_each(|node| node.description.local_volumes.push("data".into()));
+        let (kind, source, target, consistency) = (MountKind::Volume, "data".into(), "/data".into(), String::new());
+        let mount =
+            Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
+        let db = world.add_service("db", 1).with(|service| {
+            service.spec.task.containers[0].mounts.push(mount);
+            service.spec.annotations.labels.insert(VOLUME_POLICY_LABEL.into(), policy.into());
+        });
+        db.task(1, "w1", TaskState::Shutdown).task(1, "m1", TaskState::Running);
+        let users = vec![VolumeUser { service: "db".into(), slot: 1 }];
+        let mut records = vec![ClusterVolume { users, epoch: 0, ..volume("data", &world.nodes[0], &[]) }];
+        change(&mut world, &mut records);
+        let mut overview = world.overview();
+        overview.volumes = records.into_iter().map(Into::into).collect();
+        find(&overview).into_iter().map(|finding| finding.problem).collect()
+    }
+
+    #[test]
+    fn data_that_a_node_reports_after_its_task_was_replaced_is_a_finding() {
+        assert_eq!(problems(FOLLOW, |_, _| {}), ["The service db uses the volume data on m1, and has left data on w1"]);
+    }
+
+    #[test]
+    fn a_cache_a_choice_an_empty_copy_and_that_of_another_replica_are_none() {
+        let none: [&str; 0] = [];
+        assert_eq!(problems(EMPTY, |_, _| {}), none);
+        assert_eq!(problems(FOLLOW, |_, records| records[0].epoch = 1), none);
+        assert_eq!(problems(FOLLOW, |world, _| world.nodes[1].description.empty_volumes.push("data".into())), none);
+        assert_eq!(problems(FOLLOW, |world, records| records.push(volume("data", &world.nodes[1], &[]))), none);
+    }
+}
