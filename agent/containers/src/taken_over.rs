@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_backend::EngineError;
 use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::Network;
 use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, NetworkMode};
 use skep_runner::is_live;
@@ -25,12 +26,7 @@ impl NodeEngine {
         let bridges = self.networks();
         for endpoint in endpoints {
             let Some(bridge) = bridges.iter().find(|bridge| bridge.name == endpoint.network) else { continue };
-            let Some(project) = stopped_project(bridge, || self.runner.containers.list(false)) else { continue };
-            let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, self.inner.cluster.network(&bridge.name));
-            let Ok(Ok(Some(network))) = lookup.await else { continue };
-            if network.spec.annotations.labels.get(STACK_LABEL) != Some(project) {
-                continue;
-            }
+            let Some(network) = self.network_behind(bridge).await else { continue };
             if network.spec.attachable {
                 endpoint.network = network.id.to_string();
             } else {
@@ -42,6 +38,14 @@ impl NodeEngine {
             }
         }
         warnings
+    }
+
+    /// The network of the stack that has taken over the bridge's project.
+    pub(super) async fn network_behind(&self, bridge: &LocalNetwork) -> Option<Network> {
+        let project = stopped_project(bridge, || self.runner.containers.list(false))?;
+        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, self.inner.cluster.network(&bridge.name));
+        let Ok(Ok(network)) = lookup.await else { return None };
+        network.filter(|network| network.spec.annotations.labels.get(STACK_LABEL) == Some(project))
     }
 
     pub(super) fn check_not_taken_over(&self, plain: &Container) -> Result<(), EngineError> {

@@ -163,9 +163,22 @@ fn a_project_moves_in_where_skep_has_replaced_docker() {
 
     run_in(dir.path(), &mut lab.skep_command("m1", "apply")).unwrap();
     assert!(as_proxy(&lab, "ps").unwrap().contains("shop-db-1"));
+    connect_beside_the_bridge_of_compose(&lab);
     compose("stop");
     compose("start");
     assert_eq!(docker("exec shop-db-1 ls /data"), "row\n");
     docker("rm --volumes shop-db-1");
     assert_eq!(docker("exec shop-db-1 ls /data"), "row\n");
+}
+
+fn connect_beside_the_bridge_of_compose(lab: &Lab) {
+    let docker = |line: &str| lab.docker("m1", line).unwrap();
+    assert!(docker("network ls --filter name=shop_default --format {{.Driver}}").contains("bridge"));
+    docker("run -d --name tool --stop-signal KILL busybox:test sleep 9999");
+    for step in ["network connect shop_default tool", "restart tool"] {
+        docker(step);
+        eventually("it finds the stack's service", || lab.docker("m1", "exec tool nslookup -type=a db.").map(drop));
+    }
+    docker("network disconnect shop_default tool");
+    assert!(!docker("inspect tool").contains("shop_default"));
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use skep_backend::EngineError;
+use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
 use skep_proto::model::{ContainerId, Network};
 
@@ -39,6 +40,14 @@ impl Target {
         match self {
             Self::Local(network) => &network.name,
             Self::Cluster(network) => &network.spec.annotations.name,
+        }
+    }
+
+    /// Its name, or its id if a bridge has that name.
+    fn reference(&self, local: &[LocalNetwork]) -> String {
+        match self {
+            Self::Cluster(network) if plan::find(local, self.name()).is_some() => network.id.to_string(),
+            Self::Cluster(_) | Self::Local(_) => self.name().to_owned(),
         }
     }
 
@@ -110,9 +119,24 @@ impl NodeEngine {
         }
     }
 
-    async fn target(&self, reference: &str, local: &[LocalNetwork]) -> Result<Target, EngineError> {
-        if let Some(network) = plan::find(local, reference) {
-            return Ok(Target::Local(network.clone()));
+    /// After a takeover, the name of Compose's bridge means the stack's network, except to Compose's own containers and
+    /// those that are on the bridge.
+    async fn target(
+        &self,
+        reference: &str,
+        config: &ContainerConfig,
+        local: &[LocalNetwork],
+    ) -> Result<Target, EngineError> {
+        if let Some(bridge) = plan::find(local, reference) {
+            let target = Target::Local(bridge.clone());
+            let is_meant = bridge.name != reference
+                || config.spec.labels.get(PROJECT_LABEL) == bridge.labels.get(PROJECT_LABEL)
+                || own_networks(config)?.iter().any(|endpoint| target.is_named_by(endpoint));
+            return Ok(if is_meant {
+                target
+            } else {
+                self.network_behind(bridge).await.map_or(target, Target::Cluster)
+            });
         }
         let found = self.inner.cluster.network(reference).await;
         let found = found.map_err(|error| errors::internal(error.to_string(), error))?;
@@ -123,7 +147,7 @@ impl NodeEngine {
         let _lock = self.runner.lock(Owner::Container(id)).await;
         let container = self.runner.containers.inspect(id).map_err(errors::container)?;
         let local = self.networks();
-        let target = self.target(&wanted.network, &local).await?;
+        let target = self.target(&wanted.network, &container.config, &local).await?;
         let mut endpoints = own_networks(&container.config)?;
         check_target(&target, &wanted)?;
         let live = is_live(container.state.status);
@@ -133,7 +157,7 @@ impl NodeEngine {
             let text = format!("endpoint with name {name} already exists in network {network}");
             return Err(EngineError::Forbidden(text));
         }
-        let endpoint = NetworkEndpoint { network: target.name().to_owned(), ..wanted };
+        let endpoint = NetworkEndpoint { network: target.reference(&local), ..wanted };
         match known {
             Some(at) => endpoints[at] = endpoint.clone(),
             None => endpoints.push(endpoint.clone()),
@@ -170,13 +194,19 @@ impl NodeEngine {
         let local = self.networks();
         let mut endpoints = own_networks(&container.config)?;
         let live = is_live(container.state.status);
-        // By the name in its configuration first: that needs no manager, so that a container can leave while none
-        // answers.
+        // By the name in its configuration or sandbox first, so that a container can leave while no manager answers.
         let named = endpoints.iter().position(|endpoint| endpoint.network == reference);
-        let (at, target) = match named.filter(|_| plan::find(&local, reference).is_none()) {
+        let sandbox = self.runner.network.sandbox(Owner::of(&container.config)).await;
+        let linked = sandbox.iter().flat_map(|sandbox| &sandbox.links).find_map(|link| match &link.to {
+            LinkTo::Cluster { id, name } if name == reference => {
+                endpoints.iter().position(|endpoint| names_network(endpoint, *id, name))
+            }
+            LinkTo::Cluster { .. } | LinkTo::Bridge(_) | LinkTo::Node => None,
+        });
+        let (at, target) = match named.filter(|_| plan::find(&local, reference).is_none()).or(linked) {
             Some(at) => (Some(at), None),
             None => {
-                let target = self.target(reference, &local).await?;
+                let target = self.target(reference, &container.config, &local).await?;
                 (endpoints.iter().position(|endpoint| target.is_named_by(endpoint)), Some(target))
             }
         };
