@@ -121,7 +121,8 @@ fn summary(state: &State) -> BTreeMap<String, String> {
     let tasks = state.tasks().map(|task| {
         let node = task.node.and_then(|id| state.nodes().get(id)).map_or("-", |node| &node.description.hostname);
         let Task { id, service_name, slot, spec_version, desired, status, .. } = task;
-        let states = format!("{:?}/{desired:?} {:.200}", status.state, status.error());
+        let pod = status.pod.as_ref().map(|pod| format!(" ({:?}, {} ends)", pod.phase, pod.ends())).unwrap_or_default();
+        let states = format!("{:?}/{desired:?}{pod} {:.200}", status.state, status.error());
         (id.to_string(), format!("task {service_name}.{slot} v{spec_version} on {node} {states}"))
     });
     let volumes = state

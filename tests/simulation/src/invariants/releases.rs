@@ -86,8 +86,8 @@ impl Releases {
         let has = |state: &Observed, name: &str, image: &str| {
             state.services().named(name).is_some_and(|service| service.spec.task.containers[0].image == image)
         };
-        let is_written = |name: &String| matches!(release.services.get(name), Some(Part::Created | Part::Changed));
-        let written = asked.into_iter().flatten().filter(|(name, _)| is_written(name));
+        let writes = |one: &Release, name: &str| matches!(one.services.get(name), Some(Part::Created | Part::Changed));
+        let written = asked.into_iter().flatten().filter(|(name, _)| writes(release, name));
         match &release.state {
             State::Running => {}
             State::Succeeded => {
@@ -104,9 +104,15 @@ impl Releases {
             State::Superseded { .. } => trace::reach(Situation::ReleaseSuperseded),
             State::Undoing(failure) | State::Failed(failure) => self.check_cause(release, failure, asked.is_some())?,
             State::Undone(Failure { undo, .. }) => {
-                for (name, image) in
-                    written.filter(|(name, _)| undo.removed.contains(*name) || undo.restored.contains(*name))
-                {
+                // The next release may ask for the same image.
+                let prefix = Kind::Release.path(STACK, "");
+                let all = states[1].documents().named_with_prefix(&prefix).map(|one| one.read::<Release>());
+                let next = all.flatten().find(|one| one.supersedes.contains_key(&release.number));
+                let is_undone = |name: &str| {
+                    (undo.removed.contains(name) || undo.restored.contains(name))
+                        && !next.as_ref().is_some_and(|next| writes(next, name))
+                };
+                for (name, image) in written.filter(|(name, _)| is_undone(name)) {
                     ensure!(!states.iter().all(|state| has(state, name, image)), "{name} still has {image}");
                 }
                 trace::reach(Situation::ReleaseUndone);

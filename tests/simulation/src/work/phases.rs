@@ -190,10 +190,16 @@ impl Client {
         spec.task.containers[0].image = Program::Serves.image().into();
         spec.update = Some(UpdateConfig { parallelism: 0, ..UpdateConfig::default() });
         is_done(self.control.create_service(spec).await.map(drop))?;
-        for _ in 0..CHURN {
+        let mut updates = 0;
+        while updates < CHURN {
             tokio::time::sleep(Duration::from_millis(300)).await;
             let service = self.control.current_state().await?.service_named(NAME).expect("it was created");
-            self.update(&service, |spec| spec.task.force_update += 1).await?;
+            match self.update(&service, |spec| spec.task.force_update += 1).await {
+                Ok(()) => updates += 1,
+                // The orchestrator has written the status of the last update meanwhile.
+                Err(ControlError::OutOfSequence) => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
