@@ -28,6 +28,8 @@ pub struct Volumes {
     unprotected: BTreeSet<TaskId>,
     /// Tasks that were frozen when another one started with their volume.
     failed_over: BTreeSet<(String, TaskId)>,
+    /// The next state is the first of a recovered cluster.
+    is_recovered: bool,
 }
 
 impl Invariant for Volumes {
@@ -35,7 +37,15 @@ impl Invariant for Volumes {
         "a volume has one writer and keeps its data"
     }
 
-    fn on_state(&mut self, _: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
+    fn on_new_history(&mut self) {
+        self.is_recovered = true;
+    }
+
+    fn on_state(&mut self, world: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
+        if std::mem::take(&mut self.is_recovered) {
+            // Nothing is left to tell of a volume that is newer than the backup, on a machine that was lost.
+            self.homes.retain(|volume, home| !world.has_left(home) || !before.volumes_named(volume).is_empty());
+        }
         for old in before.volumes().values() {
             let epoch = state.volumes().get(old.id).map_or(old.epoch, |new| new.epoch);
             ensure!(epoch >= old.epoch, "the epoch of {} fell", old.name());
