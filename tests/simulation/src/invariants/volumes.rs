@@ -43,7 +43,7 @@ impl Invariant for Volumes {
 
     fn on_state(&mut self, world: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
         if std::mem::take(&mut self.is_recovered) {
-            // Nothing is left to tell of a volume that is newer than the backup, on a machine that was lost.
+            // The managers cannot know a volume that was created after the backup on a machine that is now lost.
             self.homes.retain(|volume, home| !world.has_left(home) || !before.volumes_named(volume).is_empty());
         }
         for old in before.volumes().values() {
