@@ -48,7 +48,11 @@ fn send(world: &World, changes: impl IntoIterator<Item = AssignmentChange>) {
 }
 
 fn endpoint(serving: bool) -> AssignmentChange {
-    AssignmentChange::PutEndpoint(EndpointView {
+    AssignmentChange::PutEndpoint(view_of_task(serving))
+}
+
+fn view_of_task(serving: bool) -> EndpointView {
+    EndpointView {
         task: TaskId(1),
         service: Some(spec().key.service),
         node: NODE,
@@ -59,7 +63,7 @@ fn endpoint(serving: bool) -> AssignmentChange {
         is_canary: false,
         is_starting: false,
         spec_version: 0,
-    })
+    }
 }
 
 fn peer(index: u16) -> AssignmentChange {
@@ -68,7 +72,7 @@ fn peer(index: u16) -> AssignmentChange {
 }
 
 /// How long a task continues to run after it got its stop together with `change`, in whole seconds.
-async fn seconds_until_stopped(pass: u64, change: AssignmentChange) -> u64 {
+async fn seconds_until_stopped(pass: u64, before: EndpointView, change: AssignmentChange) -> u64 {
     let (world, network) = world(Duration::from_secs(pass)).await;
     let service = ServiceView {
         id: spec().key.service,
@@ -79,7 +83,7 @@ async fn seconds_until_stopped(pass: u64, change: AssignmentChange) -> u64 {
         ports: Vec::new(),
         redirects: Vec::new(),
     };
-    send(&world, [AssignmentChange::PutService(service), endpoint(true)]);
+    send(&world, [AssignmentChange::PutService(service), AssignmentChange::PutEndpoint(before)]);
     world.eventually("routed", |_| !network.last().endpoints.is_empty()).await;
     let began = Instant::now();
     send(&world, [change]);
@@ -90,10 +94,16 @@ async fn seconds_until_stopped(pass: u64, change: AssignmentChange) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_waits_for_the_withdrawal_on_its_own_node_but_not_for_ever() {
-    assert_eq!(seconds_until_stopped(2, endpoint(false)).await, 2);
-    assert_eq!(seconds_until_stopped(30, endpoint(false)).await, 5);
+    assert_eq!(seconds_until_stopped(2, view_of_task(true), endpoint(false)).await, 2);
+    let starting = EndpointView { is_starting: true, ..view_of_task(false) };
+    assert_eq!(seconds_until_stopped(2, starting, endpoint(false)).await, 2);
+    assert_eq!(seconds_until_stopped(30, view_of_task(true), endpoint(false)).await, 5);
     let removed = AssignmentChange::RemoveService(spec().key.service);
-    assert_eq!(seconds_until_stopped(2, removed).await, 0, "no other task would get the connections");
+    assert_eq!(
+        seconds_until_stopped(2, view_of_task(true), removed).await,
+        0,
+        "no other task would get the connections"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -135,9 +135,11 @@ impl Desired {
     /// If the managers have withdrawn a task of a service that stays, waits until the node's own network has that too.
     pub async fn wait_until_withdrawn(&self, task: &AssignedTask) {
         let serves = |view: &NetworkView| view.endpoints.get(&task.id).is_some_and(|endpoint| endpoint.serving);
+        let starts = |view: &NetworkView| view.endpoints.get(&task.id).is_some_and(|endpoint| endpoint.is_starting);
         let latest = self.view();
         if latest.services.contains_key(&task.spec.service) && !serves(&latest) {
-            _ = self.routed.subscribe().wait_for(|view| view.as_deref().is_some_and(|view| !serves(view))).await;
+            let has_followed = |view: &NetworkView| !serves(view) && (starts(&latest) || !starts(view));
+            _ = self.routed.subscribe().wait_for(|view| view.as_deref().is_some_and(has_followed)).await;
         }
     }
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 use sha2::{Digest, Sha256};
+use skep_proto::model::NetworkId;
 use skep_proto::model::session::AssignmentChange;
 use skep_proto::model::view::EndpointView;
-use skep_proto::model::{NetworkId, TaskId};
 use skep_wire::convert::encode_change;
 
 use super::SharedPeer;
@@ -85,9 +85,14 @@ impl SharedEndpoint {
         }
     }
 
-    /// Its task, if that gets new connections.
-    pub(super) fn routed_task(&self) -> Option<TaskId> {
-        (self.view.serving || self.view.is_canary).then_some(self.view.task)
+    /// Whether its task may get connections that it must not get once `next` has its position.
+    pub(super) fn is_withdrawn_by(&self, next: Option<&Self>) -> bool {
+        let serves = |view: &EndpointView| view.serving || view.is_canary;
+        match next.map(|next| &next.view).filter(|next| next.task == self.view.task) {
+            Some(next) if serves(next) => false,
+            Some(next) if next.is_starting => serves(&self.view),
+            _ => serves(&self.view) || self.view.is_starting,
+        }
     }
 }
 

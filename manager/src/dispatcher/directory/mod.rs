@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use skep_proto::model::autoscale::Autoscale;
-use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId, TaskState};
+use skep_proto::model::{NetworkId, NodeId, NodeState, ServiceId, TaskId};
 
 pub use endpoints::{Endpoints, SharedEndpoint};
 pub use peers::{Key, PeerMap, Peers, SharedPeer};
@@ -31,7 +31,7 @@ pub struct Directory {
     pub peers: Peers,
     /// Owners without endpoints are absent.
     endpoints: OrdMap<Owner, Arc<Endpoints>>,
-    /// Running tasks that are to stop.
+    /// See [`derive::is_draining`].
     draining: OrdSet<(Owner, TaskId)>,
     /// See [`derive::is_stranded`]. They keep their traffic unless another task of their service serves.
     stranded: OrdSet<(Owner, u32)>,
@@ -196,14 +196,14 @@ impl Directory {
         if let Some(old) = &old {
             self.draining.remove(&(owner, old.view.task));
         }
-        let drains = task.filter(|task| task.state == TaskState::Running && task.desired > TaskState::Running);
+        let drains = task.filter(|task| derive::is_draining(view, task));
         self.draining.extend(drains.filter(|_| new.is_some()).map(|task| (owner, task.id)));
         if old.as_ref().map(|old| (&old.peer, &old.view)) == new.as_ref().map(|(peer, view)| (peer, view)) {
             return;
         }
         let new = new.map(|(peer, view)| Arc::new(SharedEndpoint::new(view, peer)));
-        let routed = |endpoint: &Option<Arc<SharedEndpoint>>| endpoint.as_ref().and_then(|one| one.routed_task());
-        update.endpoints.entry(owner).or_default().extend(routed(&old).filter(|task| routed(&new) != Some(*task)));
+        let withdrawn = old.filter(|old| old.is_withdrawn_by(new.as_deref()));
+        update.endpoints.entry(owner).or_default().extend(withdrawn.map(|old| old.view.task));
         let all = Arc::make_mut(self.endpoints.entry(owner).or_default());
         all.set(handle, new);
         if all.by_handle.is_empty() {

@@ -100,7 +100,13 @@ pub fn is_live(task: &AssignedTask) -> bool {
 /// takes over.
 pub fn may_drain(view: &dyn ClusterView, task: &TaskFacts) -> bool {
     let service_stays = || task.service.and_then(|id| view.service(id)).is_some_and(|service| !service.pending_delete);
-    task.state == TaskState::Running && task.desired > TaskState::Running && service_stays()
+    is_draining(view, task) && service_stays()
+}
+
+/// Whether a task that may have had connections is to stop.
+pub fn is_draining(view: &dyn ClusterView, task: &TaskFacts) -> bool {
+    task.desired > TaskState::Running
+        && (task.state == TaskState::Running || (task.state == TaskState::Starting && is_reachable_early(view, task)))
 }
 
 /// Whether the task needs its networks on `node`.

@@ -205,6 +205,27 @@ async fn a_stop_waits_for_the_nodes_of_other_managers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stop_waits_for_the_routes_to_a_task_that_is_not_ready() {
+    for state in [TaskState::Starting, TaskState::Running] {
+        let (cluster, mut web) = (Cluster::new().await, service(5, &[], Some(8080)));
+        web.spec.task.restarts_in_place = true;
+        cluster.store.put_service(web);
+        cluster.store.change_task(1, |task| task.state = state);
+        let (owner, other) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
+        let report = StatusReport { unready: true, mesh: Some(address(66)), ..status(1, state) };
+        owner.send(AgentMessage::Statuses(vec![report])).await;
+        assert!(!other.routes_to_task() && other.seen.borrow().state.view.endpoints[&TASK].is_starting);
+        other.acknowledges.send_replace(false);
+        cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+        sleep(2 * SECOND).await;
+        assert!(!owner.must_stop_task(), "{state:?}");
+        other.acknowledges.send_replace(true);
+        sleep(SECOND / 20).await;
+        assert!(owner.must_stop_task(), "{state:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stop_waits_for_the_nodes_of_a_lost_manager_until_they_have_another() {
     let cluster = Cluster::new().await;
     let (owner, _other) = (cluster.worker(1, 1).await, cluster.worker(2, 2).await);
