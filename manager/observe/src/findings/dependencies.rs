@@ -10,7 +10,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{ServiceMode, Task, TaskState};
 
 use super::about_service;
-use super::outage::{GRACE, is_absent, own_tasks};
+use super::outage::{GRACE, had_replicas, is_absent, own_tasks};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 
 /// The dependencies that hold back its tasks at this moment, as in `db, which is scaled to 0`.
@@ -65,10 +65,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
 
 /// A service that a user or the autoscaler had scaled to 0 has no history of tasks either.
 fn has_never_started(service: &ServiceOverview) -> bool {
-    let mode = service.service.previous.as_ref().map(|previous| previous.spec.mode);
-    service.tasks.is_empty()
-        && service.service.decision.is_none()
-        && matches!(mode, Some(ServiceMode::Replicated { replicas: 1.. }))
+    service.tasks.is_empty() && had_replicas(service)
 }
 
 fn is_prepared(task: &Task) -> bool {

@@ -176,8 +176,28 @@ fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usiz
             }
         }
     }
+    if is_prolonged_by_update(service, since) {
+        // A spec that is held has stopped no task, and its predecessors may have left none.
+        let is_held = service.service.release.is_some_and(|release| !release.is_cleared);
+        let history = tasks.iter().filter(stays).map(|task| task.meta.created_at);
+        since = history.chain(is_held.then_some(service.service.meta.created_at)).fold(since, Ord::min);
+    }
     places.sort_unstable();
     (since.max(served), places.chunk_by(|a, b| a == b).map(<[_]>::len).max().unwrap_or(0))
+}
+
+/// Whether an outage that seems to begin at `since` may be older, because an update has made new tasks.
+fn is_prolonged_by_update(service: &ServiceOverview, since: Timestamp) -> bool {
+    let may_be_one_off = own_tasks(service).any(|task| task.status.state == TaskState::Complete);
+    had_replicas(service) && !may_be_one_off && since.since(service.service.meta.updated_at) <= REPLACED_WITHIN
+}
+
+/// Whether it had replicas before its last update. Unknown, and so `false`, once it was autoscaled.
+pub fn had_replicas(service: &ServiceOverview) -> bool {
+    let mode = service.service.previous.as_ref().map(|previous| previous.spec.mode);
+    // A spec that was held until it was replaced is not kept as the previous one.
+    let mode = mode.or_else(|| service.service.release.map(|_| service.service.spec.mode));
+    service.service.decision.is_none() && matches!(mode, Some(ServiceMode::Replicated { replicas: 1.. }))
 }
 
 /// `None` unless the task did its work, or was stopped on purpose.

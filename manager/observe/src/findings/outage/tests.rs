@@ -1,5 +1,7 @@
 use skep_proto::model::NodeState;
 use skep_proto::model::node::NodeHealth;
+use skep_proto::model::release::Release;
+use skep_proto::model::service::PreviousSpec;
 use skep_proto::model::status::PodPhase;
 
 use super::*;
@@ -72,6 +74,45 @@ fn a_failed_attempt_does_not_restart_the_minute_and_an_update_does() {
         pass(&mut world, 10);
         assert_eq!(problems(&world).len(), findings, "{end:?}");
     }
+}
+
+fn update(world: &mut World, replicas_before: u64) {
+    let web = &mut world.services[0];
+    let mut spec = web.spec.clone();
+    spec.mode = ServiceMode::Replicated { replicas: replicas_before };
+    (web.previous, web.meta.updated_at) = (Some(Box::new(PreviousSpec { spec, spec_version: 0 })), world.now);
+}
+
+#[test]
+fn an_update_does_not_restart_the_minute_of_a_service_that_was_down() {
+    for (end, replicas, findings) in [(TaskState::Failed, 1, 1), (TaskState::Failed, 0, 0), (TaskState::Complete, 1, 0)]
+    {
+        let mut world = web("w1", TaskState::Starting);
+        replace(&mut world, end).meta.created_at.0 += 90_000;
+        pass(&mut world, 90);
+        update(&mut world, replicas);
+        assert_eq!(problems(&world).len(), findings, "{end:?}, {replicas} replicas");
+    }
+}
+
+#[test]
+fn the_update_of_a_service_that_was_up_has_a_minute() {
+    let mut world = web("w1", TaskState::Running);
+    pass(&mut world, 3600);
+    update(&mut world, 1);
+    replace(&mut world, TaskState::Shutdown);
+    world.tasks[0].status.exit_code = Some(0);
+    pass(&mut world, 59);
+    assert_eq!(problems(&world), [""; 0]);
+}
+
+#[test]
+fn specs_that_are_held_one_after_the_other_are_one_outage() {
+    let mut world = web("w1", TaskState::Ready);
+    pass(&mut world, 90);
+    (world.services[0].meta.updated_at, world.tasks[0].meta.created_at) = (world.now, world.now);
+    world.services[0].release = Some(Release::default());
+    assert_eq!(problems(&world).len(), 1);
 }
 
 #[test]
