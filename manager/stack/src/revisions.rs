@@ -145,22 +145,21 @@ impl History {
         for name in restored {
             let earlier =
                 self.revisions.iter().filter(|one| one.number < failed && one.wanted.services.contains_key(name));
-            let Some(Revision { wanted: before, .. }) = earlier.max_by_key(|one| (!one.failed, one.number)) else {
+            let Some(before) = earlier.clone().max_by_key(|one| (!one.failed, one.number)) else {
                 // The empty path stands for all fields.
                 wanted.unsettled.entry(name.clone()).or_default().insert(Vec::new());
                 continue;
             };
-            let (spec, key) = (&before.services[name], origin_key("service", name));
-            match wanted.services.insert(name.clone(), spec.clone()) {
-                Some(undone) => {
-                    let fields = Fields::of(&undone).diff(&Fields::of(spec));
-                    wanted
-                        .unsettled
-                        .entry(name.clone())
-                        .or_default()
-                        .extend(fields.into_iter().map(|field| field.path));
-                }
-                None => wanted.origins.extend(before.origins.get(&key).map(|files| (key, files.clone()))),
+            let (spec, key) = (&before.wanted.services[name], origin_key("service", name));
+            let undone = wanted.services.insert(name.clone(), spec.clone());
+            if undone.is_none() {
+                wanted.origins.extend(before.wanted.origins.get(&key).map(|files| (key, files.clone())));
+            }
+            // The service may have kept the spec of another failed release, and returned to that.
+            let others = earlier.filter(|one| one.number > before.number || before.failed);
+            for other in others.map(|one| &one.wanted.services[name]).chain(&undone) {
+                let fields = Fields::of(other).diff(&Fields::of(spec));
+                wanted.unsettled.entry(name.clone()).or_default().extend(fields.into_iter().map(|field| field.path));
             }
         }
         Some(wanted)

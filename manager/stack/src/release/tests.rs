@@ -91,6 +91,18 @@ fn a_database_that_runs_is_not_downgraded() {
 }
 
 #[test]
+fn a_return_to_what_another_failed_release_has_left_is_no_manual_change() {
+    let mut fake = cluster("db=db:1 web=x:1");
+    for failing in ["db=db:2 web=crashes", "pg=db:2 web=crashes"] {
+        apply(&mut fake, failing);
+        pass(&mut fake, 10);
+        assert_eq!(running(&fake), "db=db:2 web=x:1");
+    }
+    apply(&mut fake, "db=db:1 web=x:1");
+    assert_eq!(running(&fake), "db=db:1 web=x:1");
+}
+
+#[test]
 fn crashes_beside_a_database_that_has_just_started_are_no_verdict() {
     let mut fake = cluster("web=x:1");
     fake.rollouts.get_mut("db:1").unwrap().ready_at = fake.now;
