@@ -18,8 +18,8 @@ use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
 
 use super::Invariant;
 use crate::machine::clock::WallClock;
-use crate::machine::containers::volumes_of;
-use crate::machine::lock;
+use crate::machine::containers::{Deed, volumes_of};
+use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::work::specs::STACK;
@@ -71,6 +71,16 @@ enum Trouble {
 impl Invariant for TrueFindings {
     fn name(&self) -> &'static str {
         "the findings tell the truth"
+    }
+
+    /// A service can recover and be stopped for an update between two looks. That is another outage.
+    fn on_deed(&mut self, world: &World, _: &Machine, deed: &Deed) -> anyhow::Result<()> {
+        if let Deed::Stopped(unit) = deed
+            && let Some(service) = world.state.as_ref().and_then(|state| state.services().get(unit.spec.key.service))
+        {
+            self.troubles.remove(&Trouble::Outage { service: service.spec.annotations.name.clone() });
+        }
+        Ok(())
     }
 
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
