@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::service_storage::ServiceStorage;
-use skep_proto::model::volume::{EMPTY, FOLLOW, MANY, MOVE, VolumeUser};
+use skep_proto::model::volume::{FOLLOW, MANY, VolumeUser};
 use skep_proto::model::{ClusterVolume, Labels, NodeState, Service, TaskSpec, TaskState, protection};
 use skep_proto::template::task::{TaskContext, expand_text};
 
@@ -31,7 +31,7 @@ impl TaskVolume {
     /// Whether the task must run where this volume is. `service` is the present record, so that a new label also applies
     /// to tasks that wait.
     pub fn binds(&self, service: &Service) -> bool {
-        self.is_pinned || !may_start_empty(service)
+        self.is_pinned || !service.spec.may_start_empty()
     }
 
     /// Whether a slot starts again without this copy, because its node is lost. Many images declare a volume that they
@@ -83,7 +83,7 @@ pub fn needs_any(service: &Service) -> bool {
 
 /// `None` where its volumes have Swarm's meaning.
 pub fn storage(service: &Service) -> Option<&ServiceStorage> {
-    service.spec.storage.as_deref().filter(|_| !may_start_empty(service))
+    service.spec.storage.as_deref().filter(|_| !service.spec.may_start_empty())
 }
 
 /// Whether an agent of an earlier release would start the task without the files of its apply.
@@ -123,13 +123,9 @@ pub fn policy(service: &Service) -> &str {
     service.spec.annotations.labels.get(VOLUME_POLICY_LABEL).map_or(FOLLOW, String::as_str)
 }
 
-fn may_start_empty(service: &Service) -> bool {
-    [EMPTY, MOVE].contains(&policy(service))
-}
-
 /// Whether tasks of `spec` have a volume that may determine where they run.
 pub fn is_bound(spec: &TaskSpec, service: &Service) -> bool {
-    on_node(spec).any(|mount| is_pinned(mount) || !may_start_empty(service))
+    on_node(spec).any(|mount| is_pinned(mount) || !service.spec.may_start_empty())
         || storage(service).is_some_and(|storage| !storage.beside.is_empty())
         || spec.shared_network().is_some()
 }

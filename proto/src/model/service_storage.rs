@@ -6,8 +6,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::container::{Mount, MountKind};
+use super::volume::{EMPTY, MOVE};
 use super::{NodeId, ServiceMode, ServiceSpec};
-use crate::labels::PER_NODE_LABEL;
+use crate::labels::{PER_NODE_LABEL, VOLUME_POLICY_LABEL};
 use crate::settings::{self, Value};
 
 /// The storage of a service, with the meaning that it has on one host.
@@ -82,6 +83,11 @@ pub enum Rewrite {
 }
 
 impl ServiceSpec {
+    /// Whether its label says that its volumes hold nothing that it needs.
+    pub fn may_start_empty(&self) -> bool {
+        self.annotations.labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
+    }
+
     /// Leaves the data where `present` has it. Returns the relative paths that this spec had as binds, and that have
     /// become something else.
     pub fn inherit_storage(&mut self, present: &Self, rewrite: Rewrite) -> Vec<String> {

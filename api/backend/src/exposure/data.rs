@@ -2,12 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::points::folder_name;
 use skep_proto::model::stack::storage::{SLOT, StackStorage, Storage, StorageKind};
-use skep_proto::model::volume::{EMPTY, MOVE};
 use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 
 use crate::state::ClusterState;
@@ -127,11 +125,8 @@ impl Copies {
 
 /// What these services of a stack keep: no sent files, no caches, and no path within another.
 pub fn storage<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Vec<Storage> {
-    let is_cache = |spec: &ServiceSpec| {
-        spec.annotations.labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| [EMPTY, MOVE].contains(&&**policy))
-    };
     let mut all = StackStorage::default();
-    all.record(services.filter(|spec| !is_cache(spec)));
+    all.record(services.filter(|spec| !spec.may_start_empty()));
     let contains = |outer: &Storage, inner: &Storage| match (&outer.kind, &inner.kind) {
         (StorageKind::NodePath { path: around, node }, StorageKind::NodePath { path, node: other }) => {
             node == other

@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, Obstacle, declines};
 use skep_backend::state::ClusterState;
 use skep_proto::command_line::quote;
-use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
@@ -139,10 +139,7 @@ fn incomplete(exposure: &Exposure) -> Option<Finding> {
 fn lone_volumes(overview: &Overview) -> impl Iterator<Item = &ClusterVolume> {
     let is_apart = |service: &&ServiceOverview| {
         let labels = &service.service.spec.annotations.labels;
-        let is_cache = labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| {
-            [skep_proto::model::volume::EMPTY, skep_proto::model::volume::MOVE].contains(&&**policy)
-        });
-        !is_cache && (service.stack().is_empty() || labels.contains_key(DOCUMENT_LABEL))
+        !service.service.spec.may_start_empty() && (service.stack().is_empty() || labels.contains_key(DOCUMENT_LABEL))
     };
     let services = BTreeSet::from_iter(overview.services.iter().filter(is_apart).map(ServiceOverview::name));
     overview.volumes.iter().map(|record| &**record).filter(move |record| {

@@ -10,7 +10,6 @@ use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::{ClusterVolume, Task, TaskState};
 
 use super::about_volume;
-use super::split::may_start_empty;
 use crate::overview::{NodeOverview, Overview, is_live};
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
@@ -23,7 +22,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     let services = BTreeSet::from_iter(of_slot.keys().map(|(service, _)| *service));
     let users = overview.services.iter().filter(|one| services.contains(one.name()));
     let mut found = BTreeMap::new();
-    for one in users.filter(|one| !may_start_empty(&one.service)) {
+    for one in users.filter(|one| !one.service.spec.may_start_empty()) {
         for task in one.tasks.iter().filter(|task| !is_live(task) && task.status.state != TaskState::Rejected) {
             let Some(node) = task.node.and_then(|node| overview.node_of(node)).filter(|node| node.is_ready()) else {
                 continue;

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::command_line::quote;
-use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL, VOLUME_POLICY_LABEL};
+use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL};
 use skep_proto::model::container::Mount;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::mount_source::is_system_path;
 use skep_proto::model::service_storage::is_spread;
-use skep_proto::model::volume::{EMPTY, MOVE};
 use skep_proto::model::{Service, TaskState, Timestamp};
 
 use super::volume_topic;
@@ -68,15 +67,10 @@ fn source(mount: &Mount) -> Option<Source<'_>> {
     }
 }
 
-pub(super) fn may_start_empty(service: &Service) -> bool {
-    let policy = service.spec.annotations.labels.get(VOLUME_POLICY_LABEL);
-    policy.is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
-}
-
 fn is_per_node(service: &Service, mount: &Mount) -> bool {
     // An apply has found that path on a network file system, or has bound its writers to a node.
     let is_shared = mount.host_path().is_some() && service.spec.storage.iter().any(|own| own.nodes.len() != 1);
-    is_spread(&service.spec) || is_shared || mount.is_per_node() || may_start_empty(service)
+    is_spread(&service.spec) || is_shared || mount.is_per_node() || service.spec.may_start_empty()
 }
 
 /// Replicas of one service with a copy each are Swarm's way, and no finding.

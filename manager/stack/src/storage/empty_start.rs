@@ -149,7 +149,7 @@ impl Project<'_> {
                     || ownership("service", service, wanted, last) != Ownership::Foreign)
         };
         let (mut found, mut paths, mut notes) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
-        for member in self.members.iter().filter(|member| !member.may_start_empty()) {
+        for member in self.members.iter().filter(|member| !member.spec.may_start_empty()) {
             let mounted = Vec::from_iter(Storage::of_service(&member.spec));
             for mount in member.spec.mounts() {
                 let Some(new) = Storage::of_mount(&member.spec, mount) else { continue };

@@ -15,7 +15,7 @@ impl Project<'_> {
     /// container. A service that lacks the name so far gets it with its next tasks.
     pub(super) fn name_anonymous_volumes(&mut self) {
         // Each run of a job starts afresh, like `docker compose run`.
-        for member in self.members.iter_mut().filter(|one| !one.spec.mode.is_job() && !one.may_start_empty()) {
+        for member in self.members.iter_mut().filter(|one| !one.spec.mode.is_job() && !one.spec.may_start_empty()) {
             let replaced = self.facts.replaced.get(member.name());
             let kept: BTreeSet<String> = member.record().iter().flat_map(|record| record.anonymous.clone()).collect();
             let declared = replaced.cloned().flatten().unwrap_or_else(|| kept.iter().cloned().collect());

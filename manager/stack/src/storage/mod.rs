@@ -39,14 +39,12 @@ use std::sync::Arc;
 use skep_backend::state::ClusterState;
 use skep_plan::checkout::Checkout;
 use skep_plan::{How, Prune, Refusal, Wanted, listed};
-use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::container::Mount;
 use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
 use skep_proto::model::stack::storage::{StackStorage, slug};
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::task::Placement;
-use skep_proto::model::volume::{EMPTY, MOVE};
 use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
 
 use self::empty_start::EmptyStart;
@@ -312,12 +310,6 @@ impl Member {
 
     fn present_mount(&self, target: &str) -> Option<&Mount> {
         self.present.as_ref()?.spec.mounts().find(|mount| mount.target == target)
-    }
-
-    /// Its label says that its volumes hold nothing that it needs.
-    fn may_start_empty(&self) -> bool {
-        let policy = self.spec.annotations.labels.get(VOLUME_POLICY_LABEL);
-        policy.is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
     }
 
     fn restrict(&mut self, nodes: &BTreeSet<NodeId>) {

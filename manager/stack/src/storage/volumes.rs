@@ -51,7 +51,7 @@ impl Project<'_> {
                 mount.local_volume().is_some()
             }
         };
-        users.retain(|user| !self.members[*user].may_start_empty());
+        users.retain(|user| !self.members[*user].spec.may_start_empty());
         if !is_plain || users.is_empty() {
             let is_memory =
                 driver(&mount).is_some_and(|driver| driver.options.get("type").is_some_and(|t| t == "tmpfs"));
