@@ -1,23 +1,23 @@
 //! Applies entries: deterministic, without clock or randomness, and without failure. A change that is not possible is
 //! refused with a reason. Only an entry that this build cannot read stops the node.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::IpNet;
-use skep_proto::model::feature::Feature;
-use skep_proto::model::status::legacy;
-use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
+use skep_proto::model::{TaskId, TaskState, Timestamp};
 use skep_wire::convert;
 
+use self::reports::Observed;
 use super::derived::Parts;
 use super::digest::{self, Domain};
 use super::entry::{Change, Entry, Group, Kind, NodeReason, Outcome, Refusal};
-use super::refs::{NetworkRef, NodeRef, Reference, ServiceRef, TaskRef};
-use super::row::{Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow};
+use super::refs::{NodeRef, Reference, ServiceRef, TaskRef};
+use super::row::{TaskExtra, TaskRow};
 use super::state::{AnsweredRequest, State, generation_after};
 use super::status::{Codes, Explanation};
 use super::touched::{Touched, TouchedTask};
+
+mod placement;
+mod reports;
 
 /// How long a client's request is remembered.
 const REQUEST_MEMORY_MS: u64 = 10 * 60 * 1000;
@@ -40,15 +40,6 @@ pub(super) struct NewTask<'a> {
     start_ms: u64,
     pub restarts: &'a [u64],
     pub after: Option<TaskRef>,
-}
-
-/// An observed state of a task.
-#[derive(Default)]
-struct Observed<'a> {
-    message: &'a str,
-    error: &'a str,
-    host_ports: &'a [HostPort],
-    codes: Codes,
 }
 
 /// What happens to the rare part when a row is written.
@@ -198,21 +189,6 @@ impl State {
         }
     }
 
-    /// The routing mesh supports IPv4 only.
-    fn set_mesh_address(&mut self, context: &mut Context<'_>, task: TaskRef, address: Option<IpAddr>) {
-        let Some(mut row) = self.row(task).copied() else { return };
-        let address = match address {
-            Some(IpAddr::V4(address)) => Some(address),
-            Some(IpAddr::V6(_)) | None => None,
-        };
-        if row.mesh == address || row.state < TaskState::Assigned || row.state.is_terminal() {
-            return;
-        }
-        row.mesh = address;
-        (row.version, row.updated_ms) = (context.index, context.at.0);
-        self.write(context, task.handle(), Some(row), Extra::Keep);
-    }
-
     fn create_task(&mut self, context: &mut Context<'_>, new: &NewTask<'_>) -> Result<TaskRef, Refusal> {
         let invalid = |reason: &str| Err(Refusal::Invalid { reason: reason.into() });
         if !matches!(new.desired, TaskState::Ready | TaskState::Running) {
@@ -260,188 +236,6 @@ impl State {
             self.put_pod(handle, pod);
         }
         Ok(row.reference(handle))
-    }
-
-    fn allocate(
-        &mut self,
-        context: &mut Context<'_>,
-        task: TaskRef,
-        if_version: u64,
-        addresses: &[(NetworkRef, Vec<IpNet>)],
-    ) -> Result<(), Refusal> {
-        let mut row = self.row_as_read(task, if_version)?;
-        if row.state != TaskState::New || !row.is_live() {
-            return Err(Refusal::TaskChanged { current: row.version });
-        }
-        for (network, nets) in addresses {
-            for net in nets {
-                self.check_address(*network, net.addr())?;
-            }
-        }
-        let mut extra = self.extra_of(task.handle());
-        (extra.error, extra.codes.reason) = Default::default();
-        let mut address6 = None;
-        for (network, nets) in addresses {
-            let mut further = Vec::new();
-            for net in nets {
-                match net.addr() {
-                    IpAddr::V4(address) if row.attachment.is_none() => {
-                        row.attachment = Some(Attachment { network: *network, address });
-                    }
-                    IpAddr::V6(address)
-                        if address6.is_none() && row.attachment.is_some_and(|first| first.network == *network) =>
-                    {
-                        address6 = Some(address);
-                    }
-                    IpAddr::V4(_) | IpAddr::V6(_) => further.push(*net),
-                }
-                self.move_cursor(*network, net.addr());
-            }
-            if !further.is_empty() {
-                extra.attachments.push(ExtraAttachment { network: *network, addresses: further });
-            }
-        }
-        // The attachment of a plain container needs no scheduling and no start.
-        row.state = if self.attached(task.handle()).is_some() { TaskState::Running } else { TaskState::Pending };
-        (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, context.at.0);
-        // Before the row is written, which did not name the network until now.
-        if let Some(address) = address6 {
-            self.put_address6(task.handle(), address);
-        }
-        self.write(context, task.handle(), Some(row), Extra::Set(extra));
-        Ok(())
-    }
-
-    fn assign(
-        &mut self,
-        context: &mut Context<'_>,
-        task: TaskRef,
-        if_version: u64,
-        to: NodeRef,
-    ) -> Result<(), Refusal> {
-        let mut row = self.row_as_read(task, if_version)?;
-        if row.state != TaskState::Pending || !row.is_live() || row.node.is_some_and(|node| node != to) {
-            return Err(Refusal::TaskChanged { current: row.version });
-        }
-        self.check_room(&row, to)?;
-        row.node = Some(to);
-        row.state = TaskState::Assigned;
-        (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, context.at.0);
-        let extra = self.without_text(task.handle());
-        self.write(context, task.handle(), Some(row), extra);
-        Ok(())
-    }
-
-    /// Checks that a node can take a task, because the scheduler decided on an older version.
-    fn check_room(&self, row: &TaskRow, to: NodeRef) -> Result<(), Refusal> {
-        let refuse = |reason| Err(Refusal::NodeRefuses { reason });
-        let Some(node) = self.nodes.lookup(to) else { return refuse(NodeReason::Gone) };
-        // Tasks that were stopped for a failed move of their volume return to its node.
-        let takes_back = || self.volumes.values().any(|volume| volume.interrupted && volume.owner == node.id);
-        if node.state != NodeState::Ready || (node.spec.availability != Availability::Active && !takes_back()) {
-            return refuse(NodeReason::Unavailable);
-        }
-        let spec = self.spec_of(row).ok_or(Refusal::SpecGone)?;
-        let load = self.load(to);
-        let over = |reserved: i64, used: i64, total: i64| reserved > 0 && used.saturating_add(reserved) > total;
-        let generic = || {
-            spec.generic().any(|(kind, amount)| {
-                let total = node.description.generic.get(kind).copied().unwrap_or_default();
-                self.generic_load(to, kind).saturating_add(*amount) > total
-            })
-        };
-        if over(spec.nano_cpus, load.nano_cpus, node.description.nano_cpus)
-            || over(spec.memory, load.memory, node.description.memory)
-            || generic()
-        {
-            return refuse(NodeReason::Resources);
-        }
-        if spec.host_ports.iter().any(|(protocol, port)| self.host_port_holder(to, *protocol, *port).is_some()) {
-            return refuse(NodeReason::HostPort);
-        }
-        Ok(())
-    }
-
-    fn observe(
-        &mut self,
-        context: &mut Context<'_>,
-        task: TaskRef,
-        (state, at_ms, exit): (TaskState, u64, Option<i32>),
-        observed: &Observed<'_>,
-    ) {
-        let Some(mut row) = self.row(task).copied() else { return };
-        let from_nowhere = row.state < TaskState::Assigned && state != TaskState::Orphaned;
-        if state == row.state && !from_nowhere && !state.is_terminal() {
-            self.update_error(context, task, row, observed);
-            self.update_pod_status(context, task, row, observed);
-        }
-        if state <= row.state || from_nowhere {
-            return;
-        }
-        // An update needs to know how long a failed task had run, and its last status only contains the time of
-        // failure.
-        let started_ms = match (row.state, state) {
-            (TaskState::Running, TaskState::Failed) => row.status_ms,
-            _ => 0,
-        };
-        row.state = state;
-        row.exit = exit.unwrap_or(row.exit);
-        (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, at_ms);
-        let Observed { message, error, host_ports, ref codes } = *observed;
-        let is_plain = message.is_empty() && error.is_empty() && host_ports.is_empty() && codes.is_empty();
-        let extra = if is_plain && started_ms == 0 {
-            self.without_text(task.handle())
-        } else {
-            let mut extra = self.extra_of(task.handle());
-            (extra.message, extra.error, extra.codes) = (message.to_owned(), error.to_owned(), codes.clone());
-            extra.started_ms = started_ms;
-            if !host_ports.is_empty() {
-                extra.host_ports = host_ports.to_vec();
-            }
-            Extra::Set(extra)
-        };
-        self.write(context, task.handle(), Some(row), extra);
-    }
-
-    /// Records a new reason of a task that stays in its state.
-    fn update_error(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, observed: &Observed<'_>) {
-        let mut extra = self.extra_of(task.handle());
-        let is_known = observed.error == extra.error && observed.codes.reason == extra.codes.reason;
-        if observed.error.is_empty() || is_known || !self.supports(Feature::LateErrors) {
-            return;
-        }
-        (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
-        row.version = context.index;
-        self.write(context, task.handle(), Some(row), Extra::Set(extra));
-    }
-
-    /// Records the containers of a pod whose task stays in its state.
-    fn update_pod_status(
-        &mut self,
-        context: &mut Context<'_>,
-        task: TaskRef,
-        mut row: TaskRow,
-        observed: &Observed<'_>,
-    ) {
-        let mut extra = self.extra_of(task.handle());
-        let is_known = observed.message == extra.message && observed.codes.pod == extra.codes.pod;
-        // An entry without codes must have the effect that it has on a manager of 0.3.0.
-        let is_of_pod = || !observed.codes.pod.is_empty() || legacy::pod_status(observed.message).is_some();
-        if !self.supports(Feature::PodDetails) || is_known || !is_of_pod() {
-            return;
-        }
-        // A rollout counts from the time at which a pod became ready.
-        if self.supports(Feature::Rollouts) && !self.is_ready(task.handle()) && observed.codes.is_ready() {
-            row.updated_ms = context.at.0;
-        }
-        (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());
-        if self.spec_of(&row).is_some_and(|spec| spec.task.restarts_in_place) {
-            // Its reason ends when it is ready again, and an update watches it from then on.
-            (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
-            row.updated_ms = context.at.0;
-        }
-        row.version = context.index;
-        self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }
 
     fn desire(
