@@ -208,7 +208,7 @@ impl Run<'_> {
             // A task may wait for a lost volume, or only for its turn in a running update.
             let waiting = convergence::waiting(&self.world);
             self.pass(if convergence::has_held_task(&self.world) { DEPENDENCY_WAIT + QUIET } else { QUIET })?;
-            // An update that waited for its dependencies may have begun meanwhile.
+            // An update that waited for its dependencies may have begun by now.
             let is_at_rest = convergence::is_at_rest(&self.world).is_ok();
             if (is_at_rest && waiting.is_subset(&convergence::waiting(&self.world))) || sys::elapsed() > deadline {
                 break;

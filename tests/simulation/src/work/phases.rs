@@ -196,7 +196,7 @@ impl Client {
             let service = self.control.current_state().await?.service_named(NAME).expect("it was created");
             match self.update(&service, |spec| spec.task.force_update += 1).await {
                 Ok(()) => updates += 1,
-                // The orchestrator has written the status of the last update meanwhile.
+                // The orchestrator has since written the status of the last update.
                 Err(ControlError::OutOfSequence) => {}
                 Err(error) => return Err(error),
             }
