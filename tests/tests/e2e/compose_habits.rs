@@ -181,4 +181,10 @@ fn connect_beside_the_bridge_of_compose(lab: &Lab) {
     }
     docker("network disconnect shop_default tool");
     assert!(!docker("inspect tool").contains("shop_default"));
+
+    let id = |driver| docker(&format!("network ls -q --filter name=shop_default --filter driver={driver}"));
+    docker(&format!("network connect {} tool", id("bridge").trim()));
+    let refusal = lab.docker("m1", &format!("network disconnect {} tool", id("overlay").trim())).unwrap_err();
+    assert!(format!("{refusal:#}").contains("is not connected"), "{refusal:#}");
+    docker("network disconnect shop_default tool");
 }

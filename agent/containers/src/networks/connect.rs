@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering;
 use skep_backend::EngineError;
 use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
-use skep_proto::model::{ContainerId, Network};
+use skep_proto::model::{ContainerId, Network, NetworkId};
 
 use super::attachments::{Attachment, existing, names_network};
 use super::plan::{self, BRIDGE, HOST, NONE};
@@ -85,6 +85,14 @@ fn own_networks(config: &ContainerConfig) -> Result<Vec<NetworkEndpoint>, Engine
             all => Ok(all.to_vec()),
         },
     }
+}
+
+/// The id and name of the cluster's network to which the sandbox is linked for `endpoint`.
+fn linked_overlay<'a>(sandbox: &'a Sandbox, endpoint: &NetworkEndpoint) -> Option<(NetworkId, &'a str)> {
+    sandbox.links.iter().find_map(|link| match &link.to {
+        LinkTo::Cluster { id, name } if names_network(endpoint, *id, name) => Some((*id, name.as_str())),
+        LinkTo::Cluster { .. } | LinkTo::Bridge(_) | LinkTo::Node => None,
+    })
 }
 
 /// Whether the network may be joined with these settings.
@@ -194,20 +202,23 @@ impl NodeEngine {
         let local = self.networks();
         let mut endpoints = own_networks(&container.config)?;
         let live = is_live(container.state.status);
-        // By the name in its configuration or sandbox first, so that a container can leave while no manager answers.
-        let named = endpoints.iter().position(|endpoint| endpoint.network == reference);
         let sandbox = self.runner.network.sandbox(Owner::of(&container.config)).await;
-        let linked = sandbox.iter().flat_map(|sandbox| &sandbox.links).find_map(|link| match &link.to {
-            LinkTo::Cluster { id, name } if name == reference => {
-                endpoints.iter().position(|endpoint| names_network(endpoint, *id, name))
-            }
-            LinkTo::Cluster { .. } | LinkTo::Bridge(_) | LinkTo::Node => None,
-        });
-        let (at, target) = match named.filter(|_| plan::find(&local, reference).is_none()).or(linked) {
+        let overlay_of = |endpoint: &NetworkEndpoint| linked_overlay(sandbox.as_ref()?, endpoint);
+        let is_bridge = |endpoint: &NetworkEndpoint| {
+            overlay_of(endpoint).is_none() && plan::find(&local, &endpoint.network).is_some()
+        };
+        // By the name in its configuration or sandbox first, so that a container can leave while no manager answers.
+        let has_name = |endpoint: &NetworkEndpoint| {
+            endpoint.network == reference || overlay_of(endpoint).is_some_and(|(_, name)| name == reference)
+        };
+        let (at, target) = match endpoints.iter().position(|endpoint| has_name(endpoint) && !is_bridge(endpoint)) {
             Some(at) => (Some(at), None),
             None => {
                 let target = self.target(reference, &container.config, &local).await?;
-                (endpoints.iter().position(|endpoint| target.is_named_by(endpoint)), Some(target))
+                // A bridge and an overlay may have the same name.
+                let wants_bridge = matches!(target, Target::Local(_));
+                let at = endpoints.iter().position(|one| target.is_named_by(one) && is_bridge(one) == wants_bridge);
+                (at, Some(target))
             }
         };
         let name = target.as_ref().map_or(reference, Target::name).to_owned();
@@ -219,15 +230,10 @@ impl NodeEngine {
             return self.runner.containers.set_network(id, config.network).map_err(errors::container);
         }
         let _attaching = self.inner.attaching.read().await;
-        let sandbox = self.sandbox_of(&container).await?;
-        let left = sandbox.links.iter().find_map(|link| match &link.to {
-            LinkTo::Cluster { id, name } if names_network(&gone, *id, name) => Some((*id, name.clone())),
-            LinkTo::Cluster { .. } | LinkTo::Bridge(_) | LinkTo::Node => None,
-        });
         self.reshape(&config, &container, &local, None).await?;
         self.runner.containers.set_network(id, config.network).map_err(errors::container)?;
-        if let Some((network, name)) = &left {
-            self.detach_from_network(id, Some(*network)).await;
+        if let Some((network, name)) = overlay_of(&gone) {
+            self.detach_from_network(id, Some(network)).await;
             self.publish_overlay("disconnect", id, &network.to_string(), name);
         } else if let Some(target) = &target {
             self.publish_target("disconnect", id, target);
