@@ -83,7 +83,7 @@ pub fn needs_any(service: &Service) -> bool {
 
 /// `None` where its volumes have Swarm's meaning.
 pub fn storage(service: &Service) -> Option<&ServiceStorage> {
-    service.spec.storage.as_deref().filter(|_| !service.spec.may_start_empty())
+    if service.spec.may_start_empty() { None } else { service.spec.storage.as_deref() }
 }
 
 /// Whether an agent of an earlier release would start the task without the files of its apply.

@@ -217,6 +217,7 @@ async fn a_stop_waits_for_the_routes_to_a_task_that_is_not_ready() {
         assert!(!other.routes_to_task() && other.seen.borrow().state.view.endpoints[&TASK].is_starting);
         other.acknowledges.send_replace(false);
         cluster.store.change_task(1, |task| task.desired = TaskState::Shutdown);
+        // The clock is paused. Waiting for the stop would prove nothing: it comes after three seconds in any case.
         sleep(2 * SECOND).await;
         assert!(!owner.must_stop_task(), "{state:?}");
         other.acknowledges.send_replace(true);
