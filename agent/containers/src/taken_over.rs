@@ -1,8 +1,6 @@
 //! What Compose has left after a takeover: its containers must not start beside the tasks, and its bridges must not hide
 //! the stack's networks.
 
-use std::time::Duration;
-
 use skep_backend::EngineError;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::Network;
@@ -11,9 +9,6 @@ use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, Networ
 use skep_runner::is_live;
 
 use crate::NodeEngine;
-
-/// A container on a bridge must not depend on the managers.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeEngine {
     /// Replaces the name of a bridge that Compose has left by the id of the stack's network. Returns warnings.
@@ -43,8 +38,7 @@ impl NodeEngine {
     /// The network of the stack that has taken over the bridge's project.
     pub(super) async fn network_behind(&self, bridge: &LocalNetwork) -> Option<Network> {
         let project = stopped_project(bridge, || self.runner.containers.list(false))?;
-        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, self.inner.cluster.network(&bridge.name));
-        let Ok(Ok(network)) = lookup.await else { return None };
+        let network = self.overlay_named(&bridge.name).await;
         network.filter(|network| network.spec.annotations.labels.get(STACK_LABEL) == Some(project))
     }
 

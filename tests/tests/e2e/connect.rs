@@ -46,6 +46,7 @@ fn a_container_joins_and_leaves_networks_keeps_its_connections_and_is_found_by_i
     restarts(&lab);
     refusals(&lab);
     stopped_containers(&lab);
+    names_like_ids(&lab);
     others_nodes_and_ingress(&lab);
     for (node, name) in [("m1", "box"), ("m1", "beside"), ("w1", "far"), ("m1", "idle")] {
         lab.docker(node, &format!("rm -f {name}")).unwrap();
@@ -158,6 +159,27 @@ fn stopped_containers(lab: &Lab) {
     docker(&["start", "idle"]);
     assert_eq!(names(lab, "m1", "idle"), ["over", "side"]);
     eventually("the alias is known", || resolves(lab, "m1", "beside", "late"));
+}
+
+/// A name such as `db` can also be the start of another network's id.
+fn names_like_ids(lab: &Lab) {
+    let docker = |arguments: String| lab.docker("m1", &arguments).unwrap();
+    let overlay = "overlay --attachable";
+    for (other, driver) in [("side", "bridge"), ("side", overlay), ("over", "bridge"), ("over", overlay)] {
+        let id = docker(format!("network inspect -f {{{{.Id}}}} {other}"));
+        let (id, short) = (id.trim(), &id[..8]);
+        let created = docker(format!("network create -d {driver} {short}"));
+        assert_eq!(docker(format!("network inspect -f {{{{.Id}}}} {short}")), created);
+        docker(format!("run -d --name both --network {short} {BUSYBOX} sleep 1000"));
+        for reference in [other, id] {
+            docker(format!("network connect {reference} both"));
+            assert_eq!(names(lab, "m1", "both").len(), 2);
+            docker(format!("network disconnect {reference} both"));
+            assert_eq!(names(lab, "m1", "both"), [short]);
+        }
+        lab.docker("m1", "rm -f both").unwrap();
+        eventually("the network is unused", || lab.docker("m1", &format!("network rm {short}")).map(drop));
+    }
 }
 
 fn others_nodes_and_ingress(lab: &Lab) {

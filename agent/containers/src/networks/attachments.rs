@@ -58,19 +58,23 @@ pub struct Attachment {
 
 /// The attachments that a sandbox has, by the names in the configuration.
 pub(super) fn existing(config: &ContainerConfig, sandbox: &Sandbox) -> Vec<Attachment> {
-    let NetworkMode::Networks(endpoints) = &config.network else { return Vec::new() };
     let of_link = |link: &skep_runner::network::Link| {
         let LinkTo::Cluster { id, name } = &link.to else { return None };
-        let endpoint = endpoints.iter().find(|endpoint| names_network(endpoint, *id, name))?;
+        let endpoint = endpoint_of(config, *id, name)?;
         Some(Attachment { reference: endpoint.network.clone(), network: *id, addresses: link.addresses.clone() })
     };
     sandbox.links.iter().filter_map(of_link).collect()
 }
 
-/// Whether an endpoint names the network of the cluster with that id and name.
-pub(super) fn names_network(endpoint: &NetworkEndpoint, id: NetworkId, name: &str) -> bool {
-    let by_id = || !endpoint.network.is_empty() && id.to_string().starts_with(&endpoint.network);
-    endpoint.network == name || by_id()
+/// The endpoint that an attachment to the network with this id and name was made for.
+pub(super) fn endpoint_of<'a>(config: &'a ContainerConfig, id: NetworkId, name: &str) -> Option<&'a NetworkEndpoint> {
+    let NetworkMode::Networks(endpoints) = &config.network else { return None };
+    endpoints.iter().find(|endpoint| endpoint.network == name).or_else(|| {
+        // The longest, because a short prefix such as `db` may be the name of another network.
+        let id = id.to_string();
+        let by_id = endpoints.iter().filter(|one| !one.network.is_empty() && id.starts_with(&one.network));
+        by_id.max_by_key(|one| one.network.len())
+    })
 }
 
 /// Endpoints of the container on networks that are not this node's.
@@ -192,7 +196,7 @@ impl NodeEngine {
             let Some(sandbox) = sandboxes.iter().find(|s| s.owner == Owner::of(&container.config)) else { continue };
             for link in &sandbox.links {
                 let LinkTo::Cluster { id, name } = &link.to else { continue };
-                let endpoint = endpoint_of(&container.config, *id, name);
+                let endpoint = endpoint_of(&container.config, *id, name).cloned().unwrap_or_default();
                 let addresses: Vec<IpAddr> = link.addresses.iter().map(IpNet::addr).collect();
                 let request = attachment_request(&container.config, &container.process.hostname, &endpoint, *id);
                 attachments.push(request.at(&addresses));
@@ -222,12 +226,6 @@ impl NodeEngine {
         }
         Ok(found)
     }
-}
-
-/// The endpoint that an attachment was made for.
-fn endpoint_of(config: &ContainerConfig, id: NetworkId, name: &str) -> NetworkEndpoint {
-    let NetworkMode::Networks(endpoints) = &config.network else { return NetworkEndpoint::default() };
-    endpoints.iter().find(|endpoint| names_network(endpoint, id, name)).cloned().unwrap_or_default()
 }
 
 /// The networks of a node that is in no cluster.

@@ -13,7 +13,7 @@ use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::engine::{Container, ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
 use skep_proto::model::{ContainerId, Network, NetworkId};
 
-use super::attachments::{Attachment, existing, names_network};
+use super::attachments::{Attachment, endpoint_of, existing};
 use super::plan::{self, BRIDGE, HOST, NONE};
 use crate::{NodeEngine, errors};
 use skep_runner::network::{LinkTo, Sandbox};
@@ -50,15 +50,6 @@ impl Target {
             Self::Cluster(_) | Self::Local(_) => self.name().to_owned(),
         }
     }
-
-    fn is_named_by(&self, endpoint: &NetworkEndpoint) -> bool {
-        let by = |name: &str, id: &str| endpoint.network == name || id.starts_with(&endpoint.network);
-        !endpoint.network.is_empty()
-            && match self {
-                Self::Local(network) => by(&network.name, &network.id),
-                Self::Cluster(network) => by(&network.spec.annotations.name, &network.id.to_string()),
-            }
-    }
 }
 
 /// The networks of a container that has its own sandbox.
@@ -88,9 +79,13 @@ fn own_networks(config: &ContainerConfig) -> Result<Vec<NetworkEndpoint>, Engine
 }
 
 /// The id and name of the cluster's network to which the sandbox is linked for `endpoint`.
-fn linked_overlay<'a>(sandbox: &'a Sandbox, endpoint: &NetworkEndpoint) -> Option<(NetworkId, &'a str)> {
+fn linked_overlay<'a>(
+    config: &ContainerConfig,
+    sandbox: &'a Sandbox,
+    endpoint: &NetworkEndpoint,
+) -> Option<(NetworkId, &'a str)> {
     sandbox.links.iter().find_map(|link| match &link.to {
-        LinkTo::Cluster { id, name } if names_network(endpoint, *id, name) => Some((*id, name.as_str())),
+        LinkTo::Cluster { id, name } if endpoint_of(config, *id, name) == Some(endpoint) => Some((*id, name.as_str())),
         LinkTo::Cluster { .. } | LinkTo::Bridge(_) | LinkTo::Node => None,
     })
 }
@@ -135,20 +130,47 @@ impl NodeEngine {
         config: &ContainerConfig,
         local: &[LocalNetwork],
     ) -> Result<Target, EngineError> {
+        if let Some(network) = self.shadowed_overlay(reference, local).await {
+            return Ok(Target::Cluster(network));
+        }
         if let Some(bridge) = plan::find(local, reference) {
             let target = Target::Local(bridge.clone());
             let is_meant = bridge.name != reference
                 || config.spec.labels.get(PROJECT_LABEL) == bridge.labels.get(PROJECT_LABEL)
-                || own_networks(config)?.iter().any(|endpoint| target.is_named_by(endpoint));
+                || !self.positions(&target, &own_networks(config)?, local).await?.is_empty();
             return Ok(if is_meant {
                 target
             } else {
                 self.network_behind(bridge).await.map_or(target, Target::Cluster)
             });
         }
-        let found = self.inner.cluster.network(reference).await;
-        let found = found.map_err(|error| errors::internal(error.to_string(), error))?;
+        let found = self.find_overlay(reference).await?;
         found.map(Target::Cluster).ok_or_else(|| EngineError::NoSuchNetwork(reference.to_owned()))
+    }
+
+    async fn find_overlay(&self, reference: &str) -> Result<Option<Network>, EngineError> {
+        self.inner.cluster.network(reference).await.map_err(|error| errors::internal(error.to_string(), error))
+    }
+
+    /// Which endpoints name `target`. A prefix of its id does not if another network has that name.
+    async fn positions(
+        &self,
+        target: &Target,
+        endpoints: &[NetworkEndpoint],
+        local: &[LocalNetwork],
+    ) -> Result<Vec<usize>, EngineError> {
+        let mut positions = Vec::new();
+        for (at, NetworkEndpoint { network: reference, .. }) in endpoints.iter().enumerate() {
+            let is_target = match (target, plan::find(local, reference)) {
+                (Target::Local(network), Some(bridge)) => bridge.id == network.id,
+                (Target::Cluster(network), None) if network.id.to_string().starts_with(reference) => {
+                    self.find_overlay(reference).await?.is_some_and(|found| found.id == network.id)
+                }
+                _ => reference == target.name(),
+            };
+            positions.extend(is_target.then_some(at));
+        }
+        Ok(positions)
     }
 
     pub(crate) async fn connect_network(&self, id: ContainerId, wanted: NetworkEndpoint) -> Result<(), EngineError> {
@@ -159,7 +181,7 @@ impl NodeEngine {
         let mut endpoints = own_networks(&container.config)?;
         check_target(&target, &wanted)?;
         let live = is_live(container.state.status);
-        let known = endpoints.iter().position(|endpoint| target.is_named_by(endpoint));
+        let known = self.positions(&target, &endpoints, &local).await?.first().copied();
         if known.is_some() && live {
             let (name, network) = (&container.config.name, target.name());
             let text = format!("endpoint with name {name} already exists in network {network}");
@@ -203,7 +225,7 @@ impl NodeEngine {
         let mut endpoints = own_networks(&container.config)?;
         let live = is_live(container.state.status);
         let sandbox = self.runner.network.sandbox(Owner::of(&container.config)).await;
-        let overlay_of = |endpoint: &NetworkEndpoint| linked_overlay(sandbox.as_ref()?, endpoint);
+        let overlay_of = |endpoint: &NetworkEndpoint| linked_overlay(&container.config, sandbox.as_ref()?, endpoint);
         let is_bridge = |endpoint: &NetworkEndpoint| {
             overlay_of(endpoint).is_none() && plan::find(&local, &endpoint.network).is_some()
         };
@@ -217,8 +239,8 @@ impl NodeEngine {
                 let target = self.target(reference, &container.config, &local).await?;
                 // A bridge and an overlay may have the same name.
                 let wants_bridge = matches!(target, Target::Local(_));
-                let at = endpoints.iter().position(|one| target.is_named_by(one) && is_bridge(one) == wants_bridge);
-                (at, Some(target))
+                let named = self.positions(&target, &endpoints, &local).await?;
+                (named.into_iter().find(|&at| is_bridge(&endpoints[at]) == wants_bridge), Some(target))
             }
         };
         let name = target.as_ref().map_or(reference, Target::name).to_owned();

@@ -7,6 +7,7 @@ mod bridge_options;
 mod connect;
 mod endpoint_options;
 pub(super) mod plan;
+mod references;
 mod sharing_options;
 
 use std::collections::BTreeMap;
@@ -221,7 +222,7 @@ impl NodeEngine {
         if self.inner.networks.list(&[]).iter().any(|n| n.name == network.name) {
             return Err(EngineError::Conflict(format!("network with name {} already exists", network.name)));
         }
-        let id = draw_id();
+        let id = self.unreferenced_id();
         let request = request(&network, self.with_link_name(bridge_options::read(&network.options)?, &id))?;
         let bridge = self.runner.network.create_bridge(request).await.map_err(|error| match error {
             SandboxError::Taken(text) => EngineError::Forbidden(text),

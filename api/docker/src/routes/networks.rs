@@ -21,6 +21,8 @@ use crate::state::{App, Local};
 
 /// Networks that every node has and that cannot be removed.
 pub(crate) const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
+/// The length of an id in `docker network ls`.
+const SHORT_ID: usize = 12;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
@@ -193,8 +195,11 @@ async fn find_local(app: &App, reference: &str) -> Result<Option<LocalNetwork>, 
     if let Some(exact) = networks.iter().find(|n| n.name == reference || n.id == reference) {
         return Ok(Some(exact.clone()));
     }
-    let mut prefixed = networks.into_iter().filter(|n| n.id.starts_with(reference));
-    Ok(prefixed.next().filter(|_| prefixed.next().is_none()))
+    let prefixed = Vec::from_iter(networks.into_iter().filter(|n| n.id.starts_with(reference)));
+    let Ok([network]) = <[_; 1]>::try_from(prefixed) else { return Ok(None) };
+    // An overlay named `db` wins over an id that starts with `db`.
+    let is_name = reference.len() < SHORT_ID && is_cluster_name(app, reference).await?;
+    Ok((!is_name).then_some(network))
 }
 
 /// Finds a network of the cluster. A node that is not a manager finds only networks that it uses.
