@@ -246,7 +246,11 @@ impl Fake {
     pub fn start(&mut self, name: &str) {
         let service = Arc::clone(&self.services[name]);
         self.tasks.retain(|_, task| task.service != Some(service.id));
-        let ServiceMode::Replicated { replicas } = service.spec.mode else { return };
+        let replicas = match service.spec.mode {
+            ServiceMode::Replicated { replicas } => replicas,
+            ServiceMode::ReplicatedJob { max_concurrent, .. } => max_concurrent,
+            ServiceMode::Global | ServiceMode::GlobalJob => return,
+        };
         for slot in 1..=u32::try_from(replicas).expect("a test has few") {
             let meta = self.meta();
             let status = TaskStatus {

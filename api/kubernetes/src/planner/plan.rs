@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use skep_backend::stacks::{Draft, Step};
 use skep_manifest::stack::STACK_LABEL;
-use skep_proto::labels::APPLIED_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
+use skep_proto::labels::{APPLIED_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL};
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind, Stored};
 use skep_proto::model::feature::Feature;
@@ -23,7 +23,7 @@ use super::manifest::Manifest;
 use crate::kinds::known;
 use crate::metadata::{FOREGROUND, Metadata, ORPHAN};
 use crate::view::image::is_pinned_from;
-
+use crate::view::origin::Origin;
 use crate::view::{World, guest, revision};
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -166,7 +166,15 @@ impl Plan {
             self.problem(inputs, document, manifest, Some(&text));
             return true;
         }
-        if is_of_another {
+        // A new Job runs pods of its own.
+        let is_earlier_job = manifest.is("Job") && Origin::of(&present).is_orphan;
+        if is_earlier_job && inputs.world.0.tasks_of(present.id).iter().any(|task| !task.status.state.is_terminal()) {
+            let name = &spec.annotations.name;
+            let text = format!("an earlier Job of this name has left pods: remove them (docker service rm {name})");
+            self.problem(inputs, document, manifest, Some(&text));
+            return true;
+        }
+        if is_of_another || is_earlier_job {
             // The next round recreates it, as for a workload that was deleted and created again.
             self.steps.push(Step::RemoveService(present.id));
             return true;
@@ -315,7 +323,13 @@ fn follow_order(world: &World, present: &Service, wanted: &ServiceSpec) -> Optio
 /// The spec of a service that remains as a plain Docker service, after `--cascade=orphan`.
 pub fn released(service: &Service) -> ServiceSpec {
     let mut spec = service.spec.clone();
-    spec.annotations.labels.retain(|key, _| key != DOCUMENT_LABEL && key != APPLIED_LABEL);
+    let labels = &mut spec.annotations.labels;
+    labels.retain(|key, _| key != DOCUMENT_LABEL && key != APPLIED_LABEL);
+    // This label without that of a document marks an orphan. Workloads without revisions have no hash.
+    labels.entry(revision::TEMPLATE_LABEL.to_owned()).or_default();
+    if labels.contains_key(SCHEDULE_LABEL) {
+        labels.insert(SUSPENDED_LABEL.to_owned(), "true".to_owned());
+    }
     spec
 }
 

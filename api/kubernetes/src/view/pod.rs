@@ -296,7 +296,9 @@ impl World {
             meta["labels"][JOB_LABEL] = json!(job);
             meta["labels"]["job-name"] = json!(job);
         }
-        if origin.kind != "Pod" && !service.as_deref().is_some_and(|service| Origin::of(service).is_orphan) {
+        // The runs of an orphaned CronJob keep their pods.
+        let is_orphan = origin.kind != "CronJob" && service.as_deref().is_some_and(|one| Origin::of(one).is_orphan);
+        if origin.kind != "Pod" && !is_orphan {
             let (owner, hash) = self.owner(task, origin, service.as_deref());
             meta["ownerReferences"] = json!([owner]);
             if let Some(hash) = hash {

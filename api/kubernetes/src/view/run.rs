@@ -62,7 +62,8 @@ impl World {
             return Vec::new();
         }
         let kind = known("CronJob");
-        let cron_job = self.workload(kind, &origin.namespace, &origin.name).unwrap_or_default();
+        let cron_job =
+            self.workload(kind, &origin.namespace, &origin.name).unwrap_or_else(|| self.of_docker(service, origin));
         let template = &cron_job["spec"]["jobTemplate"];
         let show = |(version, tasks): (u64, Vec<Task>)| {
             let name = run_name(&origin.name, version);
@@ -73,7 +74,10 @@ impl World {
             let newest = tasks.iter().map(|task| task.meta.version.0).max().unwrap_or_default();
             let created = tasks.iter().map(|task| task.meta.created_at).min().unwrap_or_default();
             let mut metadata = json!({"name": name, "namespace": origin.namespace, "uid": uid(id(service.id, version)),
-                "resourceVersion": newest.to_string(), "creationTimestamp": time(created), "ownerReferences": [owner]});
+                "resourceVersion": newest.to_string(), "creationTimestamp": time(created)});
+            if !origin.is_orphan {
+                metadata["ownerReferences"] = json!([owner]);
+            }
             if template["metadata"]["labels"].is_object() {
                 metadata["labels"] = template["metadata"]["labels"].clone();
             }

@@ -116,7 +116,7 @@ impl World {
         object
     }
 
-    fn of_docker(&self, service: &Service, origin: &Origin) -> Value {
+    pub(super) fn of_docker(&self, service: &Service, origin: &Origin) -> Value {
         let annotations = &service.spec.annotations;
         let tasks = self.0.tasks_of(service.id);
         let counts = count(origin.kind, service, &tasks);

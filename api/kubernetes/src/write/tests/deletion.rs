@@ -97,6 +97,43 @@ async fn an_orphaned_workload_leaves_only_its_pods_which_a_new_one_adopts() {
     assert_eq!((owners(&fake), &fake.service("shop_web").unwrap().spec.task), (json!("ReplicaSet"), &task));
 }
 
+async fn orphan(fake: &mut Fake, kind: &str, name: &str) {
+    accepted(fake, "DELETE", &format!("{}/{name}", collection(known(kind))), policy("Orphan")).await;
+    assert_eq!(get(fake, kind, name), Value::Null);
+}
+
+#[tokio::test]
+async fn an_orphaned_cron_job_starts_no_more_runs_until_it_is_created_again() {
+    let mut fake = shop().await;
+    let is_suspended = |fake: &Fake| {
+        let labels = &fake.service("shop_report").unwrap().spec.annotations.labels;
+        labels.contains_key(skep_proto::labels::SUSPENDED_LABEL)
+    };
+    create(&mut fake, "CronJob", "report", &[], &[]).await;
+    fake.start("shop_report");
+    orphan(&mut fake, "CronJob", "report").await;
+    assert!(is_suspended(&fake));
+    let run = &fake.world().runs(Some("shop"))[0];
+    assert!(run["metadata"]["ownerReferences"].is_null() && run["spec"]["template"].is_object(), "{run}");
+    create(&mut fake, "CronJob", "report", &[], &[]).await;
+    assert!(!is_suspended(&fake));
+}
+
+#[tokio::test]
+async fn a_new_job_replaces_an_orphan_unless_that_has_running_pods() {
+    for has_pods in [false, true] {
+        let mut fake = shop().await;
+        create(&mut fake, "Job", "once", &[], &[]).await;
+        if has_pods {
+            fake.start("shop_once");
+        }
+        orphan(&mut fake, "Job", "once").await;
+        let earlier = fake.service("shop_once").unwrap().id;
+        create(&mut fake, "Job", "once", &[], &[]).await;
+        assert_eq!(fake.service("shop_once").unwrap().id == earlier, has_pods);
+    }
+}
+
 #[tokio::test]
 async fn a_namespace_waits_for_finalizers_and_takes_no_new_objects() {
     let mut fake = shop().await;
