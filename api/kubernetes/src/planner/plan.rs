@@ -23,7 +23,6 @@ use super::manifest::Manifest;
 use crate::kinds::known;
 use crate::metadata::{FOREGROUND, Metadata, ORPHAN};
 use crate::view::image::is_pinned_from;
-use crate::view::origin::Origin;
 use crate::view::{World, guest, revision};
 
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -166,15 +165,7 @@ impl Plan {
             self.problem(inputs, document, manifest, Some(&text));
             return true;
         }
-        // A new Job runs pods of its own.
-        let is_earlier_job = manifest.is("Job") && Origin::of(&present).is_orphan;
-        if is_earlier_job && inputs.world.0.tasks_of(present.id).iter().any(|task| !task.status.state.is_terminal()) {
-            let name = &spec.annotations.name;
-            let text = format!("an earlier Job of this name has left pods: remove them (docker service rm {name})");
-            self.problem(inputs, document, manifest, Some(&text));
-            return true;
-        }
-        if is_of_another || is_earlier_job {
+        if is_of_another {
             // The next round recreates it, as for a workload that was deleted and created again.
             self.steps.push(Step::RemoveService(present.id));
             return true;
@@ -244,7 +235,8 @@ impl Plan {
             let Some(service) = metadata.is_terminating().then(|| inputs.world.service_of(document)).flatten() else {
                 continue;
             };
-            if metadata.awaits(FOREGROUND) || manifest.is("Pod") {
+            // A Job that started during its deletion would run again if it were released.
+            if metadata.awaits(FOREGROUND) || manifest.is("Pod") || (manifest.is("Job") && metadata.awaits(ORPHAN)) {
                 self.steps.push(Step::RemoveService(service.id));
             } else if metadata.awaits(ORPHAN) {
                 self.steps.push(Step::UpdateService(service.id, service.meta.version, released(&service)));

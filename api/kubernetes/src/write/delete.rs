@@ -12,6 +12,7 @@ use super::object::to_document;
 use super::store::{Answer, Decide, Decision, Store, Write};
 use crate::collector::deletion::Deletion;
 use crate::kinds::{Class, known};
+use crate::metadata::{Metadata, ORPHAN};
 use crate::options::{DeleteOptions, Propagation};
 use crate::planner::released;
 use crate::refusal::Refusal;
@@ -113,12 +114,25 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
             Some((service, _)) => Write::RemoveService(service.id),
             None => return Err(Refusal::no_method(format!("{} {name} goes with what it is made from", kind.name()))),
         },
+        // Releasing a service changes its spec, and a job runs again after any change.
+        ("Job", Some(document)) if orphans(document, *propagation) && world.service_of(document).is_some() => {
+            return Err(Refusal::bad(format!(
+                "the pods of Job {name} cannot be orphaned: delete them with it (--cascade=background)"
+            )));
+        }
         (_, Some(document)) => {
             let deletion = Deletion { propagation: *propagation, grace_seconds: *grace_seconds };
             return Ok(answered(target, stored(world, target, document, deletion), live, warnings));
         }
     };
     Ok(answered(target, vec![write], live, warnings))
+}
+
+fn orphans(document: &Document, propagation: Option<Propagation>) -> bool {
+    match propagation {
+        Some(policy) => policy == Propagation::Orphan,
+        None => Metadata::of(document).finalizers.iter().any(|finalizer| finalizer == ORPHAN),
+    }
 }
 
 fn stored(world: &World, target: &Target, document: &Document, mut deletion: Deletion) -> Vec<Write> {

@@ -97,11 +97,6 @@ async fn an_orphaned_workload_leaves_only_its_pods_which_a_new_one_adopts() {
     assert_eq!((owners(&fake), &fake.service("shop_web").unwrap().spec.task), (json!("ReplicaSet"), &task));
 }
 
-async fn orphan(fake: &mut Fake, kind: &str, name: &str) {
-    accepted(fake, "DELETE", &format!("{}/{name}", collection(known(kind))), policy("Orphan")).await;
-    assert_eq!(get(fake, kind, name), Value::Null);
-}
-
 #[tokio::test]
 async fn an_orphaned_cron_job_starts_no_more_runs_until_it_is_created_again() {
     let mut fake = shop().await;
@@ -111,7 +106,8 @@ async fn an_orphaned_cron_job_starts_no_more_runs_until_it_is_created_again() {
     };
     create(&mut fake, "CronJob", "report", &[], &[]).await;
     fake.start("shop_report");
-    orphan(&mut fake, "CronJob", "report").await;
+    accepted(&mut fake, "DELETE", &format!("{}/report", collection(known("CronJob"))), policy("Orphan")).await;
+    assert_eq!(get(&fake, "CronJob", "report"), Value::Null);
     assert!(is_suspended(&fake));
     let run = &fake.world().runs(Some("shop"))[0];
     assert!(run["metadata"]["ownerReferences"].is_null() && run["spec"]["template"].is_object(), "{run}");
@@ -119,19 +115,17 @@ async fn an_orphaned_cron_job_starts_no_more_runs_until_it_is_created_again() {
     assert!(!is_suspended(&fake));
 }
 
+/// Unlike Kubernetes.
 #[tokio::test]
-async fn a_new_job_replaces_an_orphan_unless_that_has_running_pods() {
-    for has_pods in [false, true] {
-        let mut fake = shop().await;
-        create(&mut fake, "Job", "once", &[], &[]).await;
-        if has_pods {
-            fake.start("shop_once");
-        }
-        orphan(&mut fake, "Job", "once").await;
-        let earlier = fake.service("shop_once").unwrap().id;
-        create(&mut fake, "Job", "once", &[], &[]).await;
-        assert_eq!(fake.service("shop_once").unwrap().id == earlier, has_pods);
+async fn the_pods_of_a_job_are_not_orphaned_because_it_would_run_again() {
+    let mut fake = shop().await;
+    create(&mut fake, "Job", "once", &[], &["orphan"]).await;
+    let path = format!("{}/once", collection(known("Job")));
+    for options in [policy("Orphan"), Value::Null] {
+        assert!(refused(&fake, "DELETE", &path, options).await.1.contains("--cascade=background"));
     }
+    accepted(&mut fake, "DELETE", &path, policy("Background")).await;
+    assert!(fake.service("shop_once").is_none());
 }
 
 #[tokio::test]
