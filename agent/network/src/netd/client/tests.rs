@@ -4,7 +4,7 @@ use crate::tunnel::TunnelPath;
 
 /// A process from before zone patches and keepalives. Returns all requests that it received.
 async fn older_process(listener: tokio::net::UnixListener) -> Vec<Request> {
-    let mut asked = Vec::new();
+    let (mut asked, mut connections) = (Vec::new(), Vec::new());
     while let Ok((mut stream, _)) = listener.accept().await {
         let request: Request = protocol::read(&mut stream).await.unwrap();
         let reply = match request {
@@ -18,6 +18,8 @@ async fn older_process(listener: tokio::net::UnixListener) -> Vec<Request> {
         let is_last = request == Request::Stop;
         asked.push(request);
         protocol::write(&mut stream, &reply).await.unwrap();
+        // The client takes a closed watch for the end of the process.
+        connections.push(stream);
         if is_last {
             break;
         }
@@ -59,6 +61,7 @@ async fn a_process_without_support_for_patches_receives_all_zones() {
     assert!(client.shared.zone_sync.lock().replaced);
     client.stop().await.unwrap();
     let asked = serving.await.unwrap();
+    assert_eq!(asked.iter().filter(|request| **request == Request::Watch).count(), 2, "to start, and to replace");
     let is_put = |request: &&Request| matches!(request, Request::PutZones(ZoneSnapshot { revision: Some(_), .. }));
     assert_eq!(asked.iter().filter(is_put).count(), 2);
     assert_eq!(asked.iter().filter(|request| matches!(request, Request::PatchZones(_))).count(), 2);
