@@ -13,7 +13,9 @@ use skep_proto::model::view::Peer;
 use skep_proto::model::{NetworkId, NodeId, TaskId};
 use tokio_util::sync::CancellationToken;
 
-use crate::world::{CLIENT, World, ask_tcp, ask_udp, eventually, reaches, run, serve_tcp, serve_udp, within};
+use crate::world::{
+    CLIENT, UdpClient, World, ask_tcp, ask_udp, eventually, reaches, run, serve_tcp, serve_udp, within,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
@@ -93,21 +95,13 @@ async fn connections_to_a_removed_task_are_deleted() {
     let b = w.task(2, 1, Some(service), net, "10.0.1.20/24").await;
     w.apply().await;
     serve_udp(&b.netns, 80, "b");
-    let socket = within(&a.netns, || UdpSocket::bind("0.0.0.0:0").unwrap()).join().unwrap();
-    socket.connect("10.0.1.200:80").unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
-    let ask = || {
-        let mut buffer = [0; 64];
-        socket.send(b"?").ok()?;
-        let length = socket.recv(&mut buffer).ok()?;
-        Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
-    };
-    assert_eq!(ask().as_deref(), Some("b 10.0.1.10"));
+    let client = UdpClient::connect(&a.netns, "10.0.1.200:80").unwrap();
+    assert_eq!(client.ask().unwrap(), "b 10.0.1.10");
     let c = w.task(3, 0, Some(service), net, "10.0.1.21/24").await;
     serve_udp(&c.netns, 80, "c");
     w.view.endpoints.remove(&TaskId(2));
     w.apply().await;
-    eventually("the same socket reaching the new task", || ask().as_deref() == Some("c 10.0.1.10"));
+    eventually("the same socket reaching the new task", || client.poll().as_deref() == Some("c 10.0.1.10"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 use std::io::{Read, Write};
-use std::net::{Ipv6Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv6Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use skep_proto::model::service::Protocol;
 use tokio_util::sync::CancellationToken;
 
 use crate::world::{
-    self, CLIENT, CLIENT6, World, ask_tcp, eventually, hold_tcp, node6, pings, run, serve_tcp, serve_udp, within,
+    self, CLIENT, CLIENT6, UdpClient, World, ask_tcp, eventually, hold_tcp, node6, pings, run, serve_tcp, serve_udp,
+    within,
 };
 
 /// A server that echoes until the connection is closed.
@@ -174,26 +175,16 @@ async fn ipv6_connections_to_a_removed_task_are_deleted() {
     let b = w.task_at(2, 1, Some(service), net, &["10.0.1.20/24", "fd00:1::14/64"]).await;
     w.apply().await;
     serve_udp(&b.netns, 80, "b");
-    let held = |netns: &Path, to: &str| {
-        let socket = within(netns, || UdpSocket::bind("[::]:0").unwrap()).join().unwrap();
-        socket.connect(to).unwrap();
-        socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
-        move || {
-            let mut buffer = [0; 64];
-            socket.send(b"?").ok()?;
-            let length = socket.recv(&mut buffer).ok()?;
-            Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
-        }
-    };
-    let by_vip = held(&a.netns, "[fd00:1::c8]:80");
-    let by_port = held(&w.hub(), &format!("[{}]:8080", node6(1)));
-    assert_eq!((by_vip(), by_port()), (Some("b fd00:1::a".into()), Some(format!("b {CLIENT6}"))));
+    let by_vip = UdpClient::connect(&a.netns, "[fd00:1::c8]:80").unwrap();
+    let by_port = UdpClient::connect(&w.hub(), &format!("[{}]:8080", node6(1))).unwrap();
+    assert_eq!(by_vip.ask().unwrap(), "b fd00:1::a");
+    assert_eq!(by_port.ask().unwrap(), format!("b {CLIENT6}"));
     let c = w.task_at(3, 0, Some(service), net, &["10.0.1.21/24", "fd00:1::15/64"]).await;
     serve_udp(&c.netns, 80, "c");
     w.view.endpoints.remove(&TaskId(2));
     w.apply().await;
-    eventually("the same socket reaching the new task", || by_vip().as_deref() == Some("c fd00:1::a"));
-    eventually("the same client reaching it by the port", || by_port() == Some(format!("c {CLIENT6}")));
+    eventually("the same socket reaching the new task", || by_vip.poll().as_deref() == Some("c fd00:1::a"));
+    eventually("the same client reaching it by the port", || by_port.poll() == Some(format!("c {CLIENT6}")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,13 +2,12 @@
 
 use std::net::{TcpStream, UdpSocket};
 use std::sync::atomic::Ordering;
-use std::thread;
 use std::time::Duration;
 
 use skep_proto::model::TaskId;
 use skep_proto::model::service::Protocol;
 
-use crate::world::load::{Clients, LIFE, serve_slowly};
+use crate::world::load::{Clients, serve_slowly};
 use crate::world::{self, World, run, within};
 
 /// Local ports of the clients. There are so few that each one is reused within a fraction of a second, while conntrack
@@ -58,8 +57,7 @@ async fn removing_a_task_deletes_no_connection_of_another_task() {
         world::eventually("more answers", || clients.answered.load(Ordering::Relaxed) > answered + 200);
         w.view.endpoints.get_mut(&TaskId(number)).unwrap().serving = false;
         w.apply().await;
-        // Longer than any connection exists, so that the task has none when it is removed.
-        thread::sleep(LIFE * 5);
+        clients.wait_for_open_connections();
         w.view.endpoints.remove(&TaskId(number));
         w.apply().await;
         w.nodes[0].network.delete_sandbox(&task.id).await.unwrap();

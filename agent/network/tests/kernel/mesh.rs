@@ -8,7 +8,7 @@ use skep_proto::model::TaskId;
 use skep_proto::model::service::Protocol;
 
 use crate::world::wire::Capture;
-use crate::world::{self, CLIENT, World, ask_tcp, ask_udp, run, serve_tcp, serve_udp};
+use crate::world::{self, CLIENT, UdpClient, World, ask_tcp, ask_udp, run, serve_tcp, serve_udp};
 
 /// Three nodes, and a service on port 8080 with one task on the second node.
 async fn world() -> World {
@@ -177,21 +177,15 @@ async fn a_udp_flow_stays_with_a_draining_task_and_leaves_one_whose_node_has_die
     w.apply().await;
     serve_udp(&w.task(1, 1, Some(service), net, "10.0.1.10/24").await.netns, 80, "b");
     w.apply().await;
-    let socket = world::within(&w.hub(), || std::net::UdpSocket::bind("0.0.0.0:0").unwrap()).join().unwrap();
-    socket.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
-    socket.connect("10.99.0.11:8080").unwrap();
-    let ask = || {
-        let mut name = [0];
-        socket.send(b"?").and_then(|_| socket.recv(&mut name)).ok().map(|_| name[0])
-    };
-    world::eventually("an answer", || ask() == Some(b'b'));
+    let client = UdpClient::connect(&w.hub(), "10.99.0.11:8080").unwrap();
+    world::eventually("an answer", || client.poll().is_some_and(|reply| reply.starts_with('b')));
     serve_udp(&w.task(2, 2, Some(service), net, "10.0.1.11/24").await.netns, 80, "c");
     w.view.endpoints.get_mut(&TaskId(1)).unwrap().serving = false;
     w.apply().await;
     tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
-    assert_eq!(ask(), Some(b'b'));
+    assert!(client.ask().unwrap().starts_with('b'));
     world::run(&format!("nsenter --net={} ip link set n2 down", w.hub().display()));
-    world::eventually("an answer of the other task", || ask() == Some(b'c'));
+    world::eventually("an answer of the other task", || client.poll().is_some_and(|reply| reply.starts_with('c')));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,15 +195,8 @@ async fn an_early_udp_client_reaches_the_service_once_it_exists() {
     let net = w.network(1);
     let service = w.service(1, net, "10.0.1.200/24", &[(Protocol::Udp, 8080, 80)]);
     w.apply().await;
-    let socket = world::within(&w.hub(), || std::net::UdpSocket::bind("0.0.0.0:0").unwrap()).join().unwrap();
-    socket.set_read_timeout(Some(std::time::Duration::from_millis(300))).unwrap();
-    socket.connect("10.99.0.11:8080").unwrap();
-    let ask = || {
-        let mut buffer = [0; 64];
-        socket.send(b"?").ok()?;
-        let length = socket.recv(&mut buffer).ok()?;
-        Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
-    };
+    let client = UdpClient::connect(&w.hub(), "10.99.0.11:8080").unwrap();
+    let ask = || client.poll();
     assert_eq!((ask(), ask(), ask()), (None, None, None));
     let task = w.task(1, 1, Some(service), net, "10.0.1.10/24").await;
     serve_udp(&task.netns, 80, "b");

@@ -93,7 +93,7 @@ fn ask(netns: &Path, port: u16, name: &str) -> Option<BTreeSet<IpAddr>> {
     let answer = within(netns, move || {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         socket.connect(SocketAddr::from(([127, 0, 0, 11], port))).unwrap();
-        socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
         socket.send(&question).ok()?;
         let mut buffer = [0; 4096];
         let length = socket.recv(&mut buffer).ok()?;

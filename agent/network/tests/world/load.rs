@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use super::within;
+use super::{eventually, within};
 
 /// Duration of a connection.
-pub const LIFE: Duration = Duration::from_millis(3);
+const LIFE: Duration = Duration::from_millis(3);
 
 /// A longer connection counts as hanging: one that reaches no task would hang for two minutes. The limit leaves room
 /// for a busy machine.
@@ -35,6 +35,8 @@ pub fn serve_slowly(netns: &Path) {
 pub struct Clients {
     stop: Arc<AtomicBool>,
     pub answered: Arc<AtomicU64>,
+    /// How many connections of each client have ended.
+    ended: Vec<Arc<AtomicU64>>,
     threads: Vec<thread::JoinHandle<Vec<String>>>,
 }
 
@@ -42,7 +44,8 @@ impl Clients {
     pub fn start(netns: &Path, to: &str, count: usize) -> Self {
         let (stop, answered) = (Arc::new(AtomicBool::default()), Arc::new(AtomicU64::default()));
         let to: SocketAddr = to.parse().unwrap();
-        let client = |_| {
+        let ended = Vec::from_iter((0..count).map(|_| Arc::default()));
+        let client = |ended: Arc<AtomicU64>| {
             let (stop, answered) = (stop.clone(), answered.clone());
             within(netns, move || {
                 let mut failures = Vec::new();
@@ -51,12 +54,20 @@ impl Clients {
                         Ok(text) if text == "here" => drop(answered.fetch_add(1, Ordering::Relaxed)),
                         other => failures.push(format!("{other:?}")),
                     }
+                    ended.fetch_add(1, Ordering::SeqCst);
                 }
                 failures
             })
         };
-        let threads = (0..count).map(client).collect();
-        Self { stop, answered, threads }
+        let threads = ended.iter().cloned().map(client).collect();
+        Self { stop, answered, ended, threads }
+    }
+
+    /// Waits until the connections that are open now have ended.
+    pub fn wait_for_open_connections(&self) {
+        let counts = || self.ended.iter().map(|ended| ended.load(Ordering::SeqCst));
+        let before = Vec::from_iter(counts());
+        eventually("the end of open connections", || counts().zip(&before).all(|(now, before)| now > *before));
     }
 
     pub fn finish(self) -> (u64, Vec<String>) {

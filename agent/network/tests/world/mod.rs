@@ -407,19 +407,37 @@ pub fn ask_tcp(netns: &Path, to: &str) -> std::io::Result<String> {
 
 /// The reply of a UDP server to a client in the namespace.
 pub fn ask_udp(netns: &Path, to: &str) -> std::io::Result<String> {
-    let to: SocketAddr = to.parse().unwrap();
-    within(netns, move || {
+    UdpClient::connect(netns, to)?.ask()
+}
+
+/// A client that keeps its port, so that conntrack sees one flow.
+pub struct UdpClient(UdpSocket);
+
+impl UdpClient {
+    pub fn connect(netns: &Path, to: &str) -> std::io::Result<Self> {
+        let to: SocketAddr = to.parse().unwrap();
         let any = if to.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-        let socket = UdpSocket::bind((any, 0))?;
+        let socket = within(netns, move || UdpSocket::bind((any, 0))).join().unwrap()?;
         socket.connect(to)?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        socket.send(b"?")?;
+        Ok(Self(socket))
+    }
+
+    pub fn ask(&self) -> std::io::Result<String> {
+        self.ask_within(TIMEOUT)
+    }
+
+    /// Asks with a short timeout, where the request may be dropped.
+    pub fn poll(&self) -> Option<String> {
+        self.ask_within(Duration::from_millis(300)).ok()
+    }
+
+    fn ask_within(&self, timeout: Duration) -> std::io::Result<String> {
+        self.0.set_read_timeout(Some(timeout))?;
+        self.0.send(b"?")?;
         let mut buffer = [0; 64];
-        let length = socket.recv(&mut buffer)?;
+        let length = self.0.recv(&mut buffer)?;
         Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
-    })
-    .join()
-    .unwrap()
+    }
 }
 
 /// Whether a ping that should be answered is answered. The timeout is long, because on a busy machine both the packets
