@@ -21,8 +21,12 @@ impl Inputs<'_> {
     pub(super) fn known(&self, manifests: &[(Option<&Document>, &Manifest)]) -> ClusterContext {
         let services: BTreeMap<_, _> =
             self.services.iter().filter_map(|(service, origin)| Some((origin.document?, service))).collect();
+        let orphans = self.services.iter().filter(|(_, origin)| origin.is_orphan);
+        let orphans = BTreeMap::from_iter(orphans.map(|(service, origin)| ((origin.kind, &origin.name), service)));
         let models = manifests.iter().filter_map(|(document, manifest)| {
-            Some((manifest.key(), self.model(services.get(&(*document)?.id)?, manifest)))
+            let own = document.and_then(|document| services.get(&document.id));
+            let service = own.or_else(|| orphans.get(&(manifest.kind.kind, &manifest.name)))?;
+            Some((manifest.key(), self.model(service, manifest)))
         });
         let workloads = manifests.iter().filter(|(_, manifest)| manifest.kind.is_workload());
         let names = workloads.filter_map(|(document, manifest)| {
@@ -67,7 +71,7 @@ impl Inputs<'_> {
     /// A service keeps its model until its template changes. One of the first then keeps the network of its addresses.
     fn model(&self, service: &Service, manifest: &Manifest) -> Model {
         let labels = &service.spec.annotations.labels;
-        let is_replaced = || match labels.get(revision::TEMPLATE_LABEL) {
+        let is_replaced = || match labels.get(revision::TEMPLATE_LABEL).filter(|hash| !hash.is_empty()) {
             Some(hash) => Some(hash) != manifest.template_hash().as_ref(),
             None => manifest.is("CronJob") && manifest.generation != Some(Applied::of(service).generation),
         };

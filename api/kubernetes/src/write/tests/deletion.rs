@@ -98,6 +98,24 @@ async fn an_orphaned_workload_leaves_only_its_pods_which_a_new_one_adopts() {
 }
 
 #[tokio::test]
+async fn orphaned_pods_of_an_earlier_release_are_adopted_without_a_restart() {
+    for kind in ["StatefulSet", "Deployment", "DaemonSet", "ReplicaSet", "ReplicationController"] {
+        let mut fake = shop().await;
+        create(&mut fake, kind, "old", &[], &[]).await;
+        // The last node is upgraded.
+        fake.add_pod_network();
+        fake.settle();
+        let task = fake.service("shop_old").unwrap().spec.task.clone();
+        accepted(&mut fake, "DELETE", &format!("{}/old", collection(known(kind))), policy("Orphan")).await;
+        assert_eq!(get(&fake, kind, "old"), Value::Null, "{kind}");
+        create(&mut fake, kind, "old", &[], &[]).await;
+        let spec = &fake.service("shop_old").unwrap().spec;
+        assert!(spec.annotations.labels.contains_key(DOCUMENT_LABEL), "{kind}");
+        assert_eq!(spec.task, task, "{kind}");
+    }
+}
+
+#[tokio::test]
 async fn an_orphaned_cron_job_starts_no_more_runs_until_it_is_created_again() {
     let mut fake = shop().await;
     let is_suspended = |fake: &Fake| {
