@@ -27,7 +27,7 @@ use owners::Owner;
 
 /// Steps of one plan. The rest follows in the next.
 const MAX_STEPS: usize = 1000;
-/// Polling interval for tasks and nodes, whose changes do not wake planners.
+/// Polling interval for services, tasks and nodes, whose changes do not wake an idle collector.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
@@ -182,7 +182,8 @@ impl Graph<'_> {
         // The planner removes or releases the service.
         let has_service = world.service_of(document).is_some();
         let has_pods = kind.is_some_and(kinds::Kind::is_workload) && world.has_running_pods(document);
-        if has_pods && (name == "Pod" || metadata.awaits(FOREGROUND)) {
+        let awaits_service = has_service && (metadata.awaits(ORPHAN) || metadata.awaits(FOREGROUND));
+        if awaits_service || (has_pods && (name == "Pod" || metadata.awaits(FOREGROUND))) {
             plan.recheck((now.since(document.meta.updated_at) / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
         }
         let uid = crate::view::meta::uid(document.id.0);

@@ -10,6 +10,7 @@ use skep_proto::model::task::Platform;
 use crate::fake::Fake;
 use crate::kinds::known;
 use crate::view::origin::Origin;
+use crate::view::revision::TEMPLATE_LABEL;
 use crate::view::workload::DOCKER;
 use crate::watch::tests::Picture;
 
@@ -117,7 +118,9 @@ fn two_services_of_docker_with_one_name_are_one_service_of_kubernetes() {
         fake.put(workload(kind, "web"));
         fake.settle();
         let service = if kind == "Job" { "shop_web" } else { "shop_web_deployment" };
-        fake.update(service, |spec| drop(spec.annotations.labels.remove(DOCUMENT_LABEL)));
+        fake.update(service, |spec| {
+            spec.annotations.labels.retain(|key, _| key != DOCUMENT_LABEL && key != TEMPLATE_LABEL)
+        });
     }
     fake.remove("Job", "web");
     fake.remove("Deployment", "web");

@@ -82,7 +82,11 @@ pub fn job(kind: &str, object: &Value, now: Timestamp, age: Value) -> Vec<Value>
         } else {
             "Running"
         };
-        let done = format!("{}/{}", count(&status["succeeded"]), count(&spec["completions"]));
+        let succeeded = count(&status["succeeded"]);
+        let done = match (spec["completions"].as_u64(), count(&spec["parallelism"])) {
+            (None, parallelism @ 2..) => format!("{succeeded}/1 of {parallelism}"),
+            (completions, _) => format!("{succeeded}/{}", completions.unwrap_or(1)),
+        };
         let end = moment(&status["completionTime"]).unwrap_or(now);
         let took = moment(&status["startTime"]).map(|start| span(end.since(start).as_secs())).unwrap_or_default();
         [json!(state), json!(done), json!(took), age]
@@ -138,6 +142,17 @@ fn joined(template: &Value, field: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// As `printJob` of Kubernetes.
+    #[test]
+    fn a_job_without_completions_needs_one() {
+        for (spec, expected) in
+            [(json!({}), "0/1"), (json!({"parallelism": 3}), "0/1 of 3"), (json!({"completions": 2}), "0/2")]
+        {
+            let (kind, include) = (crate::kinds::known("Job"), crate::table::Include::Nothing);
+            assert_eq!(crate::table::row(kind, &json!({"spec": spec}), include, Timestamp(0))["cells"][2], expected);
+        }
+    }
 
     #[test]
     fn a_pod_shows_the_container_that_has_failed() {

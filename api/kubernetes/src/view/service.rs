@@ -34,7 +34,7 @@ impl World {
             (service, origin)
         });
         let is_wanted = |(service, origin): &(Arc<Service>, Origin)| {
-            origin.document.is_none()
+            origin.is_of_docker()
                 && namespace.is_none_or(|namespace| namespace == origin.namespace)
                 && !(service.endpoint.virtual_ips.is_empty() && service.endpoint.ports.is_empty())
                 && self.document(kind, &origin.namespace, &origin.name).is_none()

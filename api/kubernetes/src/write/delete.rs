@@ -112,6 +112,11 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
                 return Err(Refusal::bad(format!("{name} is a service of docker, which cannot go without its pods")));
             }
             Some((service, _)) => Write::RemoveService(service.id),
+            None if kind.kind == "Job" => {
+                return Err(Refusal::no_method(format!(
+                    "Job {name} is a run of a CronJob: delete that, or the service that it has left (docker service rm)"
+                )));
+            }
             None => return Err(Refusal::no_method(format!("{} {name} goes with what it is made from", kind.name()))),
         },
         // Releasing a service changes its spec, and a job runs again after any change.

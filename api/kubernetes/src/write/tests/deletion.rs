@@ -1,5 +1,7 @@
 //! Owners, finalizers and namespaces. The expected results are those of Kubernetes 1.34.
 
+use skep_backend::stacks::StackPlanner;
+
 use super::*;
 
 const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
@@ -88,13 +90,27 @@ async fn an_orphaned_workload_leaves_only_its_pods_which_a_new_one_adopts() {
     let pods = |fake: &Fake| Vec::from_iter(fake.world().list(known("Pod"), None).iter().map(crate::view::key));
     let before = pods(&fake);
     accepted(&mut fake, "DELETE", WEB, policy("Orphan")).await;
-    assert_eq!(get(&fake, "Deployment", "web"), Value::Null);
+    fake.publish("shop_web", 80, 8080);
+    assert_eq!([get(&fake, "Deployment", "web"), get(&fake, "Service", "web")], [Value::Null, Value::Null]);
     assert_eq!((&pods(&fake), fake.world().list(known("ReplicaSet"), None)), (&before, Vec::new()));
     let owners = |fake: &Fake| get(fake, "Pod", &before[0].1)["metadata"]["ownerReferences"][0]["kind"].clone();
     let task = fake.service("shop_web").unwrap().spec.task.clone();
     assert_eq!(owners(&fake), Value::Null);
     accepted(&mut fake, "POST", &collection(known("Deployment")), example(known("Deployment"), "web")).await;
     assert_eq!((owners(&fake), &fake.service("shop_web").unwrap().spec.task), (json!("ReplicaSet"), &task));
+}
+
+#[tokio::test]
+async fn the_collector_stays_awake_until_the_planner_has_dealt_with_the_service() {
+    for propagation in ["Orphan", "Foreground"] {
+        let mut fake = shop().await;
+        create(&mut fake, "ReplicaSet", "set", &[], &[]).await;
+        let path = format!("{}/set", collection(known("ReplicaSet")));
+        let (_, writes) = send(&fake, Role::Admin, "DELETE", &path, &policy(propagation)).await.unwrap();
+        let [Write::Put(document)] = &writes[..] else { panic!("{writes:?}") };
+        fake.apply(put(document));
+        assert!(!crate::Collector::default().fingerprints(&fake.world().0).is_empty(), "{propagation}");
+    }
 }
 
 #[tokio::test]
@@ -174,7 +190,6 @@ async fn events_are_stored_for_both_groups_and_expire() {
 
 #[tokio::test]
 async fn writes_of_leases_and_statuses_plan_nothing() {
-    use skep_backend::stacks::StackPlanner;
     let mut fake = shop().await;
     for kind in ["Lease", "Ingress", "Pod"] {
         create(&mut fake, kind, "a", &[], &[]).await;
