@@ -64,7 +64,7 @@ impl NodeEngine {
         self.runner.containers.warm_up();
         let mut warnings = Vec::from_iter(apparmor::warning(&config));
         warnings.extend(shared_binds::warnings(&config.spec.mounts).await);
-        self.resolve_shadowed_overlays(&mut config).await;
+        self.pin_networks(&mut config).await?;
         warnings.extend(self.prefer_stack_networks(&mut config).await);
         match self.planned_connection(&config).await? {
             Connection::Host => {
@@ -209,9 +209,9 @@ impl NodeEngine {
             return Ok(Start::new(config.id, Connection::Container(other)));
         }
         self.keep_fixed_addresses(config);
-        let _attaching = self.inner.attaching.read().await;
         let linked = self.linked(config).await?;
         let networks = self.networks();
+        let _attaching = self.lock_attachments(config, &networks).await;
         let attachments = self.attach_to_networks(config, hostname, &networks).await?;
         let connection = plan::connection(config, hostname, &networks, &attachments)?;
         if matches!(connection, Connection::Sandbox(_)) && !is_live(container.state.status) {

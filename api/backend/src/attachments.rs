@@ -63,3 +63,9 @@ pub enum ClusterError {
     #[error("no manager of the cluster answers: {0}")]
     Unreachable(String),
 }
+
+/// Whether a prefix of a network's id is short enough to be another network's name, like `db`. `docker network ls` shows
+/// twelve characters.
+pub fn may_be_name(prefix: &str) -> bool {
+    prefix.len() < 12
+}

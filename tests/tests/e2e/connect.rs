@@ -52,6 +52,7 @@ fn a_container_joins_and_leaves_networks_keeps_its_connections_and_is_found_by_i
         lab.docker(node, &format!("rm -f {name}")).unwrap();
     }
     lab.docker("m1", "network rm side over closed").unwrap();
+    without_managers(&lab);
 }
 
 fn running_containers(lab: &Lab) {
@@ -168,7 +169,10 @@ fn names_like_ids(lab: &Lab) {
     for (other, driver) in [("side", "bridge"), ("side", overlay), ("over", "bridge"), ("over", overlay)] {
         let id = docker(format!("network inspect -f {{{{.Id}}}} {other}"));
         let (id, short) = (id.trim(), &id[..8]);
+        docker(format!("create --name earlier --network {short} {BUSYBOX} sleep 1000"));
         let created = docker(format!("network create -d {driver} {short}"));
+        lab.docker("m1", "start earlier").unwrap();
+        assert_eq!(names(lab, "m1", "earlier"), [other]);
         assert_eq!(docker(format!("network inspect -f {{{{.Id}}}} {short}")), created);
         docker(format!("run -d --name both --network {short} {BUSYBOX} sleep 1000"));
         for reference in [other, id] {
@@ -177,7 +181,7 @@ fn names_like_ids(lab: &Lab) {
             docker(format!("network disconnect {reference} both"));
             assert_eq!(names(lab, "m1", "both"), [short]);
         }
-        lab.docker("m1", "rm -f both").unwrap();
+        lab.docker("m1", "rm -f both earlier").unwrap();
         eventually("the network is unused", || lab.docker("m1", &format!("network rm {short}")).map(drop));
     }
 }
@@ -193,4 +197,15 @@ fn others_nodes_and_ingress(lab: &Lab) {
         assert_eq!(lab.docker(node, &["network", "inspect", "-f", format, "ingress"]).unwrap(), "overlay swarm true\n");
         assert!(lab.docker(node, "network ls -f name=ingress").unwrap().contains("overlay   swarm"));
     }
+}
+
+/// A short prefix of a bridge's id may be the name of an overlay, and only a manager knows.
+fn without_managers(lab: &Lab) {
+    let id = lab.docker("w1", "network create own").unwrap();
+    lab.lab("kill m1").unwrap();
+    let run = |network: &str| lab.docker("w1", &format!("run --rm --network {network} {BUSYBOX} true"));
+    let refusal = run(&id[..8]).unwrap_err().to_string();
+    assert!(refusal.contains("if you mean own, use that name"), "{refusal}");
+    run("own").unwrap();
+    run(&id[..12]).unwrap();
 }

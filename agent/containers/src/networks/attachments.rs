@@ -16,6 +16,7 @@ use skep_backend::attachments::{AttachmentRequest, ClusterError, ClusterNetworks
 use skep_proto::chain;
 use skep_proto::model::engine::{ContainerConfig, LocalNetwork, NetworkEndpoint, NetworkMode};
 use skep_proto::model::{ContainerId, Network, NetworkId};
+use tokio::sync::RwLockReadGuard;
 
 use super::plan::{self, names};
 use crate::{NodeEngine, errors};
@@ -120,6 +121,15 @@ impl NodeEngine {
         Ok(attachments)
     }
 
+    /// Takes `attaching` only for a container on an overlay: its holder may be waiting for the managers.
+    pub(crate) async fn lock_attachments(
+        &self,
+        config: &ContainerConfig,
+        local: &[LocalNetwork],
+    ) -> Option<RwLockReadGuard<'_, ()>> {
+        if cluster_endpoints(config, local).is_empty() { None } else { Some(self.inner.attaching.read().await) }
+    }
+
     /// Attaches a container that is being started. The caller holds `attaching` until its sandbox exists.
     pub(crate) async fn attach_to_networks(
         &self,
@@ -135,7 +145,7 @@ impl NodeEngine {
         Ok(attachments)
     }
 
-    async fn cluster_network(&self, reference: &str) -> Result<Network, EngineError> {
+    pub(super) async fn cluster_network(&self, reference: &str) -> Result<Network, EngineError> {
         let found = self.inner.cluster.network(reference).await.map_err(|error| not_attached(reference, error))?;
         found.ok_or_else(|| EngineError::NoSuchNetwork(reference.to_owned()))
     }

@@ -130,7 +130,7 @@ impl NodeEngine {
         config: &ContainerConfig,
         local: &[LocalNetwork],
     ) -> Result<Target, EngineError> {
-        if let Some(network) = self.shadowed_overlay(reference, local).await {
+        if let Some(network) = self.shadowed_overlay(reference, local).await? {
             return Ok(Target::Cluster(network));
         }
         if let Some(bridge) = plan::find(local, reference) {
@@ -200,7 +200,7 @@ impl NodeEngine {
             return self.runner.containers.set_network(id, config.network).map_err(errors::container);
         }
         self.keep_fixed_addresses(&config);
-        let _attaching = self.inner.attaching.read().await;
+        let _attaching = self.lock_attachments(&config, &local).await;
         let joined = match &target {
             Target::Local(_) => None,
             Target::Cluster(network) => {
@@ -251,7 +251,7 @@ impl NodeEngine {
         if !live {
             return self.runner.containers.set_network(id, config.network).map_err(errors::container);
         }
-        let _attaching = self.inner.attaching.read().await;
+        let _attaching = self.lock_attachments(&container.config, &local).await;
         self.reshape(&config, &container, &local, None).await?;
         self.runner.containers.set_network(id, config.network).map_err(errors::container)?;
         if let Some((network, name)) = overlay_of(&gone) {
@@ -270,8 +270,8 @@ impl NodeEngine {
         if !is_live(container.state.status) || own_networks(&container.config).is_err() {
             return Ok(());
         }
-        let _attaching = self.inner.attaching.read().await;
         let local = self.networks();
+        let _attaching = self.lock_attachments(&container.config, &local).await;
         let sandbox = self.reshape(&container.config, &container, &local, None).await?;
         // Other nodes receive the name from the managers, which get it with the next synchronisation.
         if sandbox.links.iter().any(|link| matches!(link.to, LinkTo::Cluster { .. })) {

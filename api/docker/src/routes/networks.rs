@@ -9,6 +9,7 @@ use axum::extract::Path;
 use axum::routing::{get, post};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_backend::attachments::may_be_name;
 use skep_backend::control::{ControlError, ObjectFilter};
 use skep_docker_json::spec::network::{self, NewNetwork};
 use skep_docker_json::types::network as json;
@@ -21,8 +22,6 @@ use crate::state::{App, Local};
 
 /// Networks that every node has and that cannot be removed.
 pub(crate) const PREDEFINED: [&str; 3] = ["bridge", "host", "none"];
-/// The length of an id in `docker network ls`.
-const SHORT_ID: usize = 12;
 
 pub(crate) fn routes() -> Router<App> {
     Router::new()
@@ -198,7 +197,7 @@ async fn find_local(app: &App, reference: &str) -> Result<Option<LocalNetwork>, 
     let prefixed = Vec::from_iter(networks.into_iter().filter(|n| n.id.starts_with(reference)));
     let Ok([network]) = <[_; 1]>::try_from(prefixed) else { return Ok(None) };
     // An overlay named `db` wins over an id that starts with `db`.
-    let is_name = reference.len() < SHORT_ID && is_cluster_name(app, reference).await?;
+    let is_name = may_be_name(reference) && is_cluster_name(app, reference).await?;
     Ok((!is_name).then_some(network))
 }
 
