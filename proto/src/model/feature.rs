@@ -4,7 +4,7 @@
 //! used once all managers support it, and a node is only sent what it supports itself.
 
 /// The cluster version of this build. A release adds at most one.
-pub const CLUSTER_VERSION: u32 = 16;
+pub const CLUSTER_VERSION: u32 = 17;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
@@ -79,6 +79,8 @@ pub enum Feature {
     Revocations,
     /// The record of a backup says why its dump may be missing.
     BackupWarnings,
+    /// A stack keeps the [defaults](super::stack::Defaults) with which it was created.
+    StackDefaults,
 }
 
 impl Feature {
@@ -112,6 +114,7 @@ impl Feature {
             | Self::Revocations
             | Self::BackupWarnings
             | Self::PathProbes => 16,
+            Self::StackDefaults => 17,
         }
     }
 
