@@ -111,6 +111,24 @@ impl Chooser<'_> {
         is_wanted && !tree.places.is_empty() && self.nodes.know_changes()
     }
 
+    /// Whether git tracked the files that would be lost, although their listing does not say so.
+    ///
+    /// # Errors
+    /// The question for the client's repository.
+    fn were_tracked(&self, (path, tree): (&str, &Tree), offer: &Offer, proposal: &Proposal) -> Result<bool, Need> {
+        if tree.places.is_empty() || self.offers.keep_files.contains(path) || !proposal.lacks_tracking() {
+            return Ok(false);
+        }
+        if self.known.of_commits.contains(&proposal.old.id().to_string()) {
+            return Ok(true);
+        }
+        match (proposal.only_deleted(), offer.were_tracked) {
+            (Some(_), Some(answer)) => Ok(answer),
+            (Some(files), None) if offer.has_history && !files.is_empty() => Err(Need::History { files }),
+            _ => Ok(false),
+        }
+    }
+
     /// `same` has this listing already.
     async fn change(
         &self,
@@ -124,7 +142,11 @@ impl Chooser<'_> {
                 "the list of the files in {path} is no tree, or does not have its id"
             )));
         }
-        let keeps_untracked = self.keeps_untracked(path, tree);
+        let were_tracked = match self.were_tracked((path, tree), offer, proposal) {
+            Ok(were_tracked) => were_tracked,
+            Err(need) => return Ok(Outcome::needs(need)),
+        };
+        let keeps_untracked = self.keeps_untracked(path, tree) && !were_tracked;
         if self.offers.keep_files.contains(path) && !keeps_untracked {
             return Ok(Outcome {
                 refusal: Some(text::cannot_keep(path, tree.places.is_empty())),
@@ -167,9 +189,12 @@ impl Chooser<'_> {
             false => proposal.lost(keeps_untracked),
         };
         // The client of release 0.4.0 has no other flag with which to consent.
-        if lost.count > 0 && (offer.can_patch || !is_forced) {
-            outcome.loss =
-                Some(if is_copy { text::not_in_commit(path, &lost) } else { text::lost(path, &lost, offer.can_patch) });
+        let has_consent = (is_forced && !offer.can_patch) || (were_tracked && lost.count <= proposal.lost(false).count);
+        if lost.count > 0 && !has_consent {
+            outcome.loss = Some(match is_copy {
+                true => text::not_in_commit(path, &lost),
+                false => text::lost(path, &lost, offer.can_patch, proposal.lacks_tracking()),
+            });
         }
         let to_send = if same.is_some() { 0 } else { bytes };
         outcome.notes.push(text::changes(path, (&proposal.old, &proposal.new), keeps_untracked, to_send));

@@ -1,6 +1,6 @@
 //! The files that a stack has, and that its revisions had. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::ClusterState;
 use skep_proto::model::ServiceSpec;
@@ -16,6 +16,8 @@ pub struct Known {
     pub present: BTreeMap<(String, String), SentFiles>,
     /// Of revisions, newest first.
     pub earlier: Vec<SentPart>,
+    /// The ids of the listings that release 0.4.0 has sent from commits.
+    pub of_commits: BTreeSet<String>,
 }
 
 impl Known {
@@ -30,6 +32,10 @@ impl Known {
         let history = History::of(state, stack)?;
         let specs = history.revisions.iter().rev().flat_map(|revision| revision.wanted.services.values());
         known.earlier = specs.flat_map(in_spec).flat_map(|(_, files)| files.parts).collect();
+        // The source is all that this release has stored about it.
+        let commits = history.revisions.iter().filter(|revision| revision.source.starts_with("commit "));
+        let files = commits.flat_map(|revision| revision.wanted.services.values()).flat_map(in_spec);
+        known.of_commits = files.flat_map(|(_, files)| files.parts).map(|part| part.listing).collect();
         Ok(known)
     }
 

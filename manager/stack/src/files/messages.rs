@@ -27,6 +27,10 @@ pub struct Offer {
     pub listing: Option<Listing>,
     /// The client knows [`Need::Tracked`] and `--accept-loss`, unlike that of release 0.4.0.
     pub can_patch: bool,
+    /// The client knows [`Need::History`].
+    pub has_history: bool,
+    /// The answer to that.
+    pub were_tracked: Option<bool>,
     /// In place of the listing, with the image whose outline it answers.
     pub patch: Option<(String, Patch)>,
     /// From an upload.
@@ -51,6 +55,10 @@ pub enum Need {
     /// The listing with what git tracks; or a patch for it, if there is an image with its outline.
     Tracked {
         base: Option<(String, Outline)>,
+    },
+    /// Whether commits have deleted all of these files. Release 0.4.0 did not record what git tracked.
+    History {
+        files: Vec<String>,
     },
     /// The files at these positions of the listing. The image `base` has the content of the others.
     Upload {

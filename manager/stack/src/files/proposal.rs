@@ -82,6 +82,18 @@ impl Proposal {
         sample
     }
 
+    /// Whether `old` may be of release 0.4.0, which did not record what git tracked, while git tracks files of `new`.
+    pub fn lacks_tracking(&self) -> bool {
+        self.old.0.values().all(|entry| entry.tracking == Tracking::Untracked)
+            && self.new.0.values().any(|entry| entry.tracking == Tracking::Tracked)
+    }
+
+    /// The files that would be lost, if each of them is one that the client lacks.
+    pub fn only_deleted(&self) -> Option<Vec<String>> {
+        let lost = self.old.beside(&self.new).filter(|(_, old, new)| is_loss(*old, *new));
+        lost.map(|(path, _, new)| new.is_none().then(|| String::from_utf8_lossy(path).into_owned())).collect()
+    }
+
     /// The files that git has ignored, and that the client lacks.
     pub fn ignored_and_gone(&self) -> Sample {
         let ignored = self.old.files().filter(|(_, entry, ..)| entry.tracking == Tracking::Ignored);

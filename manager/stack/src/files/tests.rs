@@ -19,6 +19,8 @@ struct World {
     /// The texts of the files in each path that the client has.
     client: BTreeMap<&'static str, Vec<&'static str>>,
     node: Option<NodeId>,
+    /// The client's answer to [`Need::History`], if it knows that.
+    history: Option<bool>,
     /// What the client was asked for in the last apply.
     asked: Vec<(String, Need)>,
 }
@@ -57,7 +59,11 @@ fn listing(texts: &[&str]) -> Listing {
     let entry = |content| Entry { content, mode: 0o644, uid: 0, gid: 0, mtime: 0, tracking: Tracking::Untracked };
     let file = |(name, text): (usize, &&str)| {
         let content = Content::File { size: text.len() as u64, digest: Digest::of(text.as_bytes()) };
-        let tracking = if *text == "key" { Tracking::Ignored } else { Tracking::Untracked };
+        let tracking = match *text {
+            "key" => Tracking::Ignored,
+            "tracked" => Tracking::Tracked,
+            _ => Tracking::Untracked,
+        };
         (name.to_string().into_bytes(), Entry { tracking, ..entry(content) })
     };
     Listing(texts.iter().enumerate().map(file).chain([(Vec::new(), entry(Content::Directory))]).collect())
@@ -67,7 +73,16 @@ impl World {
     async fn applied() -> Self {
         let client = [("./app", vec!["code"]), ("./app/data", vec!["a", "b"]), ("./conf", vec!["on"])].into();
         let (known, images, volume) = (Known::default(), BTreeMap::new(), Ok(VolumeAnswer::default()));
-        let mut world = Self { known, images, volume, set_data: Mutex::default(), client, node: None, asked: vec![] };
+        let mut world = Self {
+            known,
+            images,
+            volume,
+            set_data: Mutex::default(),
+            client,
+            node: None,
+            history: None,
+            asked: vec![],
+        };
         assert_eq!(world.apply(|_| {}).await.1, ["app", "db", "web"]);
         world
     }
@@ -118,11 +133,15 @@ impl World {
                 let (listing, offer) =
                     (listing(&self.client[&*path]), given.offers.paths.entry(path.clone()).or_default());
                 match &need {
-                    Need::Id { .. } => (offer.id, offer.can_patch) = (listing.id().to_string(), true),
+                    Need::Id { .. } => {
+                        (offer.id, offer.can_patch) = (listing.id().to_string(), true);
+                        offer.has_history = self.history.is_some();
+                    }
                     Need::Listing | Need::Tracked { base: None } => offer.listing = Some(listing),
                     Need::Tracked { base: Some((image, outline)) } => {
                         offer.patch = Some((image.clone(), outline.patch(&listing)))
                     }
+                    Need::History { .. } => offer.were_tracked = self.history,
                     Need::Upload { .. } => {
                         offer.image = format!("{}@{}", repository("shop"), Digest::of(&listing.encode()));
                         self.images.insert(offer.image.clone(), listing);
@@ -150,7 +169,7 @@ impl World {
     fn uploads(&self) -> Vec<(&str, &[usize])> {
         let uploads = self.asked.iter().filter_map(|(path, need)| match need {
             Need::Upload { positions, .. } => Some((path.as_str(), &positions[..])),
-            Need::Id { .. } | Need::Listing | Need::Tracked { .. } => None,
+            Need::Id { .. } | Need::Listing | Need::Tracked { .. } | Need::History { .. } => None,
         });
         uploads.collect()
     }
@@ -303,7 +322,7 @@ async fn untracked_files_leave_a_writable_folder_only_with_consent_and_can_be_ke
     world.apply(|_| {}).await;
     world.client.extend([("./app", vec!["code", "a", "b"]), ("./conf", vec![])]);
     let (asked, changed) = world.apply(|_| {}).await;
-    let loss = Loss { name: "./app".into(), text: text::lost("./app", &one("3"), true), about: "app".into() };
+    let loss = Loss { name: "./app".into(), text: text::lost("./app", &one("3"), true, false), about: "app".into() };
     assert_eq!((asked.losses, changed), (vec![loss], vec![]));
 
     let decision = |world: &World| (world.files("app").parts[0].keeps_untracked, world.files("app").parts[0].discard);
@@ -326,6 +345,26 @@ async fn a_commit_keeps_ignored_files_or_asks_where_it_cannot() {
     let (asked, _) = world.apply(|request| request.wanted.checkout.as_mut().unwrap().is_commit = true).await;
     let loss = Loss { name: "./conf".into(), text: text::not_in_commit("./conf", &one("1")), about: "web".into() };
     assert_eq!((asked.losses, &*asked.notes[0]), (vec![loss], "./app: 1 file kept in the cluster (1); 0 B to send"));
+}
+
+#[tokio::test]
+async fn a_file_without_recorded_tracking_is_removed_if_git_had_it() {
+    // Whether it is a commit, whether a commit sent the files, the client's history; whether the file goes, and asks.
+    for (is_commit, is_of_commit, history, expected) in [
+        (true, true, None, (true, false)),
+        (true, false, None, (false, false)),
+        (false, false, Some(true), (true, false)),
+        (false, false, Some(false), (false, true)),
+    ] {
+        let mut world = World::applied().await;
+        world.client.insert("./app", vec!["index.php", "install.php"]);
+        world.apply(|request| request.accepted_losses = ["./app".into()].into()).await;
+        world.known.of_commits.extend(is_of_commit.then(|| listing(&world.client["./app"]).id().to_string()));
+        (world.history, _) = (history, world.client.insert("./app", vec!["tracked"]));
+        let (answer, _) = world.apply(|request| request.wanted.checkout.as_mut().unwrap().is_commit = is_commit).await;
+        let part = &world.files("app").parts[0];
+        assert_eq!((part.discard.is_some() && !part.keeps_untracked, !answer.losses.is_empty()), expected);
+    }
 }
 
 #[tokio::test]

@@ -46,13 +46,14 @@ pub fn modified(path: &str, modified: &Sample) -> String {
     )
 }
 
-pub fn lost(path: &str, lost: &Sample, knows_flags: bool) -> String {
+pub fn lost(path: &str, lost: &Sample, knows_flags: bool, is_unsure: bool) -> String {
     let way = match knows_flags {
         true => format!("`--keep-files {path}` keeps those that you lack or name in .skepignore, and sends the rest"),
         false => format!("upgrade this client, or accept that with `--send-files {path}`"),
     };
+    let tracked = if is_unsure { "may not have tracked" } else { "did not track" };
     format!(
-        "{} that git did not track would be deleted or replaced ({}): {way}",
+        "{} that git {tracked} would be deleted or replaced ({}): {way}",
         count(lost.count, "file"),
         within(path, lost)
     )

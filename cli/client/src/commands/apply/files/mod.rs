@@ -95,7 +95,7 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
             match (need, listed) {
                 (Need::Id { .. }, listed) => {
                     offer.id = listed.map(|(_, all)| all.id().to_string()).unwrap_or_default();
-                    offer.can_patch = true;
+                    (offer.can_patch, offer.has_history) = (true, true);
                 }
                 (Need::Listing, Some((_, listing))) => offer.listing = Some(listing.clone()),
                 (Need::Tracked { base }, Some((source, listing))) => {
@@ -107,13 +107,16 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
                     offer.patch = base.map(|(image, outline)| (image, outline.patch(listing)));
                     offer.listing = offer.patch.is_none().then(|| listing.clone());
                 }
+                (Need::History { files }, Some((source, _))) => {
+                    offer.were_tracked = Some(tracking::were_deleted(&source.root, &files));
+                }
                 (Need::Upload { base, positions, changes }, Some((source, listing))) => {
                     let (source, listing) = (source.clone(), listing.clone());
                     let upload = upload::Upload { source, listing, base, changes, positions };
                     offer.image = upload.send(client, &request.wanted.name, is_quiet).await?;
                 }
                 // An earlier call has listed it: the manager asks again.
-                (Need::Listing | Need::Tracked { .. } | Need::Upload { .. }, None) => {
+                (Need::Listing | Need::Tracked { .. } | Need::History { .. } | Need::Upload { .. }, None) => {
                     drop(request.offers.paths.remove(&path))
                 }
             }

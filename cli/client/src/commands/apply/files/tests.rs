@@ -151,3 +151,17 @@ fn git_says_what_is_tracked_also_in_a_repository_inside_and_of_a_mounted_file() 
     assert_eq!(paths.map(|path| of("./app", path)), [Tracked, Tracked, Tracked, Untracked, Ignored, Ignored]);
     assert_eq!(["./app/src/code", "./app/uploads/photo"].map(|file| of(file, "")), [Tracked, Ignored]);
 }
+
+#[test]
+fn git_says_which_files_its_commits_had() {
+    let project = Project::with(&["app/index.php", "app/old/install.php", "app/missing.php", "other/upload"]);
+    let commit = "-c user.name=test -c user.email=test@example.test -c commit.gpgsign=false commit -qm change";
+    for line in ["init -q", "add .", commit, "rm -q app/old/install.php other/upload", commit] {
+        let status = std::process::Command::new("git").args(line.split(' ')).current_dir(&project.0).status();
+        assert!(status.unwrap().success(), "{line}");
+    }
+    let knows = |files: &str| {
+        tracking::were_deleted(&project.source("./app").root, &Vec::from_iter(files.split(' ').map(str::to_owned)))
+    };
+    assert_eq!(["old/install.php missing.php", "old/install.php upload"].map(knows), [true, false]);
+}

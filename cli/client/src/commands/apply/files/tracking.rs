@@ -1,5 +1,6 @@
 //! Asks git which of the files in a mounted path it tracks. Without git or a repository, none is tracked.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -17,6 +18,16 @@ pub fn mark(listing: &mut Listing, root: &Path) {
         let tracking = parse(&lines).next().map_or(Tracking::Ignored, |(_, tracking)| tracking);
         listing.0.values_mut().for_each(|entry| entry.tracking = tracking);
     }
+}
+
+/// Whether each of these files in the folder `root` was deleted by a commit, or is tracked and missing.
+pub fn were_deleted(root: &Path, files: &[String]) -> bool {
+    let deleted = ["--name-only", "-z", "--no-renames", "--diff-filter=D", "--relative"];
+    let of_commits = git(root, &[&["log", "--format=", "--no-show-signature"], &deleted[..]].concat(), ".".as_ref());
+    let of_head = git(root, &["ls-tree", "-r", "-z", "--name-only", "HEAD"], ".".as_ref());
+    let lines = [of_commits.unwrap_or_default(), of_head.unwrap_or_default()];
+    let known = BTreeSet::from_iter(lines.iter().flat_map(|lines| lines.split(|byte| *byte == 0)));
+    files.iter().all(|file| known.contains(file.as_bytes()))
 }
 
 fn mark_folder(listing: &mut Listing, root: &Path, folder: &[u8]) {
@@ -43,10 +54,14 @@ fn mark_folder(listing: &mut Listing, root: &Path, folder: &[u8]) {
 
 /// All files that are not ignored (git-ls-files(1)).
 fn ask(folder: &Path, path: &OsStr) -> Option<Vec<u8>> {
+    git(folder, &["ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard"], path)
+}
+
+fn git(folder: &Path, arguments: &[&str], path: &OsStr) -> Option<Vec<u8>> {
     let mut git = Command::new("git");
     // A monitor is a program that the repository's configuration names.
     git.args(["-c", "core.fsmonitor=false", "--literal-pathspecs"]);
-    git.args(["ls-files", "-z", "-t", "--cached", "--others", "--exclude-standard", "--"]).arg(path);
+    git.args(arguments).arg("--").arg(path);
     // In a hook they are set for another directory.
     git.env_remove("GIT_DIR").env_remove("GIT_WORK_TREE").env_remove("GIT_INDEX_FILE");
     let output = git.current_dir(folder).stdin(Stdio::null()).output().ok()?;
