@@ -112,12 +112,13 @@ fn a_run_that_has_failed_finally_does_not_delay_the_next_one() {
 
 #[test]
 fn a_run_whose_tasks_always_fail_ends_and_the_next_one_starts() {
-    // The policy's number of attempts, and the number of tasks that a run then has.
-    for (attempts, expected) in [(None, 7), (Some(2), 3)] {
+    // The policy, if there is one, with its number of attempts; and the number of tasks that a run then has.
+    for (attempts, expected) in [(None, 1), (Some(None), 7), (Some(Some(2)), 3)] {
         let mut world = world();
         let id = job(&mut world, &[(SCHEDULE_LABEL, "@hourly")]);
         world.update_service(id, |s| {
-            s.spec.task.restart = Some(RestartPolicy { max_attempts: attempts, ..RestartPolicy::default() });
+            s.spec.task.restart =
+                attempts.map(|max_attempts| RestartPolicy { max_attempts, ..RestartPolicy::default() });
         });
         world.settle();
         let fail = |world: &mut World| {

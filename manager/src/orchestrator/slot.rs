@@ -187,6 +187,10 @@ pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) 
     let is_scheduled =
         row.service.and_then(|service| state.services().lookup(service)).is_some_and(|s| s.runs.is_some());
     if is_scheduled {
+        // The run may have had a part of its effect, so only a policy repeats it. A rejected task has not run.
+        if row.state == TaskState::Failed && state.spec_of(row).is_some_and(|spec| spec.task.restart.is_none()) {
+            return Decision::Leave;
+        }
         // Without a limit, a run that always fails would prevent all later runs. Zero still means no limit.
         policy.max_attempts.get_or_insert(SCHEDULED_ATTEMPTS);
     }
