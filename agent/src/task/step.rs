@@ -12,7 +12,7 @@
 //! | ready, running | running, more to start | live | prepare, wait |
 //! | ready, running | running, health not known yet | below running | wait |
 //! | ready, running | running, healthy or without a check, a port is awaited | below running | probe |
-//! | ready, running | running, the time for a port is over | below running | stop |
+//! | ready, running | running without data, the time for a port is over | below running | stop |
 //! | ready, running | running | below running | report running |
 //! | ready, running | running | running | wait |
 //! | ready, running | absent | starting, running | report failed: they are gone |
@@ -84,6 +84,8 @@ pub struct Situation {
     pub ports: Ports,
     /// The policy of a task that restarts in place.
     pub in_place: Option<RestartPolicy>,
+    /// It may be converting its data before it listens, so it is not stopped for being late.
+    pub holds_data: bool,
     /// Its present run has been ready, and another task of its service serves.
     pub is_dispensable: bool,
 }
@@ -95,7 +97,7 @@ pub enum Ports {
     Open,
     /// This one is the first that is not known to.
     Awaited(u16),
-    /// Their time is over. The task fails for this reason, unless it restarts in place.
+    /// Their time is over. The task fails for this reason, unless it restarts in place or holds data.
     Closed(Reason),
 }
 
@@ -225,7 +227,7 @@ fn bring_up(situation: &Situation) -> Step {
             Some(HealthStatus::Starting) if reached < TaskState::Starting => Outcome::of(TaskState::Starting),
             Some(HealthStatus::Starting) => Step::Wait,
             // It is reported as failed after its end, so that no replacement shares its volumes.
-            _ if matches!(situation.ports, Ports::Closed(_)) => Step::Stop,
+            _ if matches!(situation.ports, Ports::Closed(_)) && !situation.holds_data => Step::Stop,
             _ if situation.ports != Ports::Open && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
             _ if situation.ports != Ports::Open => Step::Probe,
             Some(HealthStatus::Healthy | HealthStatus::Unhealthy) | None => Outcome::of(TaskState::Running),
@@ -309,6 +311,7 @@ mod tests {
     fn at(goal: Goal, containers: Containers, reached: TaskState) -> Situation {
         Situation {
             in_place: None,
+            holds_data: false,
             is_dispensable: false,
             goal,
             reached,
@@ -466,6 +469,7 @@ mod tests {
                 ports: Ports::Open,
                 connects_at_start: false,
                 in_place: in_place.then(RestartPolicy::default),
+                holds_data: false,
                 is_dispensable: false,
             },
         )

@@ -88,6 +88,7 @@ impl Worker {
             released: false,
             ports: if status.state < TaskState::Running { awaited_ports(&unit) } else { Ports::Open },
             in_place: unit.spec.task.restarts_in_place.then(|| unit.spec.task.restart.clone().unwrap_or_default()),
+            holds_data: unit.spec.task.holds_data(),
             is_dispensable: false,
             connects_at_start: unit.spec.task.connects_at_start(),
         };
@@ -252,6 +253,13 @@ impl Worker {
             ports = ports::probe(&deps, task, started_at, is_healthy) => ports,
             () = self.wait() => return,
         };
+        if let Ports::Closed(reason) = &ports
+            && self.situation.holds_data
+            && self.situation.in_place.is_none()
+        {
+            self.status.reason = Some(reason.clone());
+            self.publish();
+        }
         self.situation.ports = ports;
     }
 

@@ -205,8 +205,10 @@ pub struct Rollout {
     pub ready_at: Timestamp,
     /// The last change of a task that is not in a loop of restarts.
     pub changed_at: Timestamp,
-    /// A task of this spec has begun to run its program.
+    /// A task of this spec may have run its program, also on a node that is lost.
     pub has_started: bool,
+    /// A task with data is alive, but late or unhealthy. It is left running.
+    pub may_be_converting: bool,
     /// Something takes its time without an error: a pull, a start, a job, a migration, the move of a volume.
     pub is_busy: bool,
     /// The last failure of a slot that keeps failing.

@@ -111,10 +111,11 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     let in_force = |row: &TaskRow| row.spec_version == service.iteration();
     let mut rows = rows(state, service);
     match condition {
-        // A task only reaches the state running when it is ready. A completed job has been started.
+        // A task only reaches the state running when it is ready. A completed job has been started. With Swarm's life
+        // cycle a task has no name in DNS until it is ready, so its start is of no use to others before that.
         Condition::Started | Condition::Healthy => rows.any(|(handle, row)| {
             let is_ready = row.state == TaskState::Running && !in_place::is_unready(state, handle);
-            let has_started = || row.state == TaskState::Running || in_place::is_unhealthy(state, handle);
+            let has_started = || row.state == TaskState::Running || in_place::has_started(state, handle, row);
             let is_up =
                 row.desired <= TaskState::Running && (is_ready || (condition == Condition::Started && has_started()));
             (is_up && (is_stopped || in_force(row))) || (in_force(row) && row.has_completed())

@@ -6,8 +6,6 @@ mod tests;
 
 use std::time::Duration;
 
-use skep_proto::model::container::Mount;
-use skep_proto::model::dependency::{self, Condition};
 use skep_proto::model::status::{PodPhase, Reason};
 use skep_proto::model::{TaskState, Timestamp};
 
@@ -19,8 +17,6 @@ use crate::store::{State, TaskRow};
 
 /// The first restarts follow each other within a second, which is too short for a verdict.
 const LOOP_TIME: Duration = Duration::from_secs(10);
-/// The time that the verdict on a release gives a new database.
-const WARM_UP: Duration = Duration::from_secs(60);
 
 fn phase(state: &State, handle: u32) -> Option<PodPhase> {
     state.in_place(handle).map(|status| status.phase)
@@ -40,6 +36,12 @@ pub fn has_no_process(state: &State, handle: u32) -> bool {
 
 pub fn is_unhealthy(state: &State, handle: u32) -> bool {
     is_unready(state, handle) && matches!(state.reason(handle), Some(Reason::Unhealthy { .. }))
+}
+
+/// Whether its container has run, whatever has become of it.
+pub fn has_started(state: &State, handle: u32, row: &TaskRow) -> bool {
+    let restarts_in_place = || state.spec_of(row).is_some_and(|spec| spec.task.restarts_in_place);
+    phase(state, handle).is_some() || (row.state == TaskState::Failed && restarts_in_place())
 }
 
 /// Whether the time for its ports is over.
@@ -67,38 +69,6 @@ pub fn is_looping(state: &State, handle: u32, row: &TaskRow) -> bool {
 /// Whether it is restarted again and again after exit code 0.
 pub fn repeats_success(state: &State, handle: u32, row: &TaskRow) -> bool {
     state.in_place(handle).is_some_and(|status| status.last_runs().next().is_some()) && !has_failed(state, handle, row)
-}
-
-/// Whether a new task has failed its update. One that is not healthy yet may be migrating its data, and is left to
-/// finish unless another task serves.
-pub(super) fn fails_update(input: &Input<'_>, (handle, row): (u32, &TaskRow), monitor: Duration) -> bool {
-    let state = input.state;
-    let is_starting = row.state < TaskState::Running;
-    let is_early = |at: Timestamp| is_starting || at.since(Timestamp(row.status_ms)) <= monitor;
-    let may_migrate = || {
-        is_starting
-            && input.service.spec.mounts().any(Mount::is_writable_storage)
-            && !state.rows_of_service(input.reference).any(|(other, row)| row.is_running() && state.is_ready(other))
-    };
-    let counts = |at| (is_early(at) || is_looping(state, handle, row)) && !may_await_dependency(input, at);
-    crashed_at(state, handle, row).is_some_and(counts)
-        || is_late(state, handle)
-        || (is_unhealthy(state, handle) && !may_migrate())
-}
-
-/// Whether an update had just started a dependency with data and without a health check. Such a database counts as
-/// ready before it accepts connections, and its clients crash until it does.
-fn may_await_dependency(input: &Input<'_>, crashed_at: Timestamp) -> bool {
-    let (state, services) = (input.state, input.state.services());
-    let dependencies = dependency::read(&input.service.spec.annotations.labels).unwrap_or_default();
-    let unchecked = dependencies.iter().filter(|one| one.condition == Condition::Started);
-    unchecked.filter_map(|one| services.named(&one.service)).any(|other| {
-        let mut rows = services.reference(other.id).into_iter().flat_map(|other| state.rows_of_service(other));
-        other.update_status.is_some()
-            && other.spec.mounts().any(Mount::is_writable_storage)
-            && other.spec.task.containers.iter().all(|container| container.healthcheck.is_none())
-            && rows.any(|(_, row)| row.is_running() && crashed_at < Timestamp(row.status_ms).after(WARM_UP))
-    })
 }
 
 /// The stopped tasks of lost nodes. They are not replaced, or a reboot would start them elsewhere.

@@ -22,6 +22,7 @@ pub mod slot;
 #[cfg(test)]
 mod tests;
 mod update;
+mod update_failure;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -296,9 +297,13 @@ impl<'a> Input<'a> {
     }
 
     /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume or have one address.
+    /// Services in the network namespace of the old task move only when that has ended, and may be the ones that listen.
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
         // A task that still waits for a node would start together with its replacement.
-        if slot.tasks().any(|(_, row)| !row.is_dead() && self.conflicts(row)) { UpdateOrder::StopFirst } else { wanted }
+        let stops_first = wanted == UpdateOrder::StopFirst
+            || slot.tasks().any(|(_, row)| !row.is_dead() && self.conflicts(row))
+            || update_failure::in_network_of(self.state, self.service).next().is_some();
+        if stops_first { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst }
     }
 
     fn conflicts(&self, row: &TaskRow) -> bool {

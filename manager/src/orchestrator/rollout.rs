@@ -9,7 +9,7 @@ use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, release};
 
 use super::dependency::{self, FAILURES};
 use super::restart::Decision;
-use super::{MustMove, in_place, must_move, slot};
+use super::{MustMove, in_place, must_move, slot, update_failure};
 use crate::store::{State, TaskRow};
 
 pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
@@ -22,6 +22,9 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
         if has_failed(row) || in_place::has_failed(state, handle, row) || was_failing(state, handle, row) {
             rollout.last_failure = rollout.last_failure.max(Some((Timestamp(row.updated_ms), row.id)));
         }
+        rollout.has_started |= row.spec_version == service.iteration()
+            && row.state >= TaskState::Starting
+            && row.state != TaskState::Rejected;
         if !row.is_dead() && must_move(state, row) == Some(MustMove::Lost) {
             continue;
         }
@@ -54,7 +57,6 @@ fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u3
     let policy = service.spec.task.restart.clone().unwrap_or_default();
     let (all, is_job) = (|| rows.iter().map(|(_, row)| *row), service.spec.mode.is_job());
     let is_complete = |row: &TaskRow| row.state == TaskState::Complete;
-    rollout.has_started |= all().any(|row| (TaskState::Starting..=TaskState::Complete).contains(&row.state));
     rollout.restarts_after_success |= !is_job && policy.condition == RestartCondition::Any && all().any(is_complete);
     let must_complete = is_job || dependency::is_migration(state, service);
     let repeats = |(handle, row): &(u32, &TaskRow)| in_place::repeats_success(state, *handle, row);
@@ -95,7 +97,12 @@ fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u3
         let at = if has_failed(newest) { newest.updated_ms } else { newest.created_ms };
         rollout.looping_at = rollout.looping_at.max(Some(Timestamp(at)));
     }
-    if in_place::is_late(state, handle) {
+    let is_late =
+        newest.is_live() && matches!(state.reason(handle), Some(Reason::NotListening { has_ended: false, .. }));
+    let is_alive = !in_place::has_no_process(state, handle);
+    if (is_late || in_place::is_unhealthy(state, handle)) && is_alive && update_failure::holds_data(state, service) {
+        rollout.may_be_converting = true;
+    } else if in_place::is_late(state, handle) {
         rollout.looping_at = rollout.looping_at.max(Some(now));
     } else if !is_limited && in_place::is_looping(state, handle, newest) {
         rollout.looping_at = rollout.looping_at.max(Some(Timestamp(newest.updated_ms)));

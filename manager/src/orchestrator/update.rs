@@ -22,7 +22,7 @@ use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary
 use super::irreplaceable::is_standby;
 use super::restart::Decision;
 use super::slot::{self, Occupied, Slot};
-use super::{Creation, Input, MustMove, Start, desire, in_place, must_move, paced, remove};
+use super::{Creation, Input, MustMove, Start, desire, in_place, must_move, paced, remove, update_failure};
 use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, TaskRow};
@@ -350,13 +350,7 @@ pub(super) fn decisive_failure(
 ) -> Option<TaskId> {
     let version = input.service.spec_version;
     let failed = input.state.rows_of_service(input.reference).filter(|(handle, row)| {
-        let is_new = row.spec_version == version && row.created_ms >= began.0;
-        let early = || {
-            let started = input.state.extra(*handle).map(|e| e.started_ms).filter(|ms| *ms > 0);
-            started.is_none_or(|ms| Timestamp(row.status_ms).since(Timestamp(ms)) <= config.monitor)
-        };
-        let has_ended = matches!(row.state, TaskState::Failed | TaskState::Rejected) && early();
-        is_new && (has_ended || in_place::fails_update(input, (*handle, row), config.monitor))
+        row.spec_version == version && row.created_ms >= began.0 && update_failure::fails(input, (*handle, row), config)
     });
     let mut failed = failed.map(|(_, row)| row.id);
     let first = failed.next()?;

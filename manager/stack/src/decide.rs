@@ -1,5 +1,6 @@
 //! Decides what an apply is to do: the plan for the user, and the targets for the leader. Pure.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 use skep_backend::state::ClusterState;
@@ -191,8 +192,13 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
         Step::MakeService { name, .. } | Step::ChangeService { name, .. } => Some(name),
         _ => None,
     });
-    let others = wanted.services.keys().filter(|name| is_retry || is_unfinished(name));
-    Accepted { is_retry, awaited: written.chain(others).cloned().collect(), ..Accepted::default() }
+    let written = BTreeSet::from_iter(written);
+    // A task in the network namespace of another one is replaced with it.
+    let joins_written =
+        |spec: &ServiceSpec| spec.task.shared_network().is_some_and(|owner| written.contains(&owner.to_owned()));
+    let others = wanted.services.iter().filter(|(name, spec)| is_retry || is_unfinished(name) || joins_written(spec));
+    let awaited = others.map(|(name, _)| name).chain(written.iter().copied()).cloned().collect();
+    Accepted { is_retry, awaited, ..Accepted::default() }
 }
 
 /// The name of a step's object, and how it is to be.

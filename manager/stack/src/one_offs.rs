@@ -49,7 +49,7 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
     plan.steps.splice(at..at, again);
 }
 
-fn written(plan: &Plan) -> impl Iterator<Item = (&String, &ServiceSpec)> {
+pub fn written(plan: &Plan) -> impl Iterator<Item = (&String, &ServiceSpec)> {
     plan.steps.iter().filter_map(|step| match step {
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => Some((name, spec)),
         _ => None,

@@ -79,8 +79,8 @@ pub enum Feature {
     Revocations,
     /// The record of a backup says why its dump may be missing.
     BackupWarnings,
-    /// A stack keeps the [defaults](super::stack::Defaults) with which it was created.
-    StackDefaults,
+    /// Nodes probe the ports of a task that runs in the network namespace of another service.
+    SharedPorts,
 }
 
 impl Feature {
@@ -114,7 +114,7 @@ impl Feature {
             | Self::Revocations
             | Self::BackupWarnings
             | Self::PathProbes => 16,
-            Self::StackDefaults => 17,
+            Self::SharedPorts => 17,
         }
     }
 

@@ -58,12 +58,21 @@ impl Mount {
         }
     }
 
+    /// Whether it can hold a program's data. `/etc/localtime` cannot, although files often mount it without `:ro`.
+    pub fn holds_data(&self) -> bool {
+        self.is_writable_storage() && !(self.kind == MountKind::Bind && is_system_path(&self.source, false))
+    }
+
     pub fn subpath(&self) -> String {
         self.volume.as_ref().map(|options| crate::path::clean_relative(&options.subpath)).unwrap_or_default()
     }
 }
 
 impl TaskSpec {
+    pub fn holds_data(&self) -> bool {
+        self.containers.iter().flat_map(|container| &container.mounts).any(Mount::holds_data)
+    }
+
     pub fn written(&self) -> impl Iterator<Item = MountSource> {
         self.containers.iter().flat_map(|container| &container.mounts).filter_map(Mount::written)
     }

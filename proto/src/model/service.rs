@@ -63,6 +63,11 @@ impl ServiceSpec {
         self.endpoint.iter().flat_map(|endpoint| &endpoint.ports)
     }
 
+    /// Whether it has a route or a published port.
+    pub fn is_exposed(&self) -> bool {
+        self.ports().next().is_some() || super::route::has_any(&self.annotations.labels)
+    }
+
     /// What it has that a node below cluster version 11 would misread, in words for the user.
     pub fn compose_feature(&self) -> Option<&'static str> {
         let features = [
@@ -125,6 +130,11 @@ impl UpdateConfig {
     /// What `skep apply` gives a service whose file has no `update_config`.
     pub fn of_apply(order: UpdateOrder) -> Self {
         Self { failure_action: FailureAction::Rollback, monitor: Duration::from_secs(10), order, ..Self::default() }
+    }
+
+    /// Whether these are the settings that `skep apply` gives a service whose file has none.
+    pub fn is_of_apply(&self) -> bool {
+        *self == Self { awaited_ports: self.awaited_ports.clone(), ..Self::of_apply(self.order) }
     }
 }
 

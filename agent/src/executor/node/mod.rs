@@ -313,7 +313,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn accepts(&self, task: TaskId, port: u16) -> bool {
-        let Some(sandbox) = self.runner.network.sandbox(Owner::Task(task)).await else { return false };
+        let Some(sandbox) = self.runner.network.sandbox(self.owner_of_network(task)).await else { return false };
         // No route can lead to a task without this address.
         let Some(address) = sandbox.mesh_address() else { return true };
         let pid = self.containers_of(task).iter().map(|container| container.state.pid).max().unwrap_or_default();

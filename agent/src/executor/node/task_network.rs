@@ -3,9 +3,9 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use skep_engine::containers::WaitCondition;
-use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{Container, ContainerConfig, NetworkMode};
 use skep_proto::model::status::Reason;
+use skep_proto::model::{ContainerId, TaskId};
 use skep_runner::{Connection, Owner, is_live};
 
 use super::NodeExecutor;
@@ -63,6 +63,16 @@ impl NodeExecutor {
             NetworkMode::Container(other) => Some(other),
             _ => None,
         }
+    }
+
+    /// The task itself, or the one in whose network namespace it runs.
+    pub(super) fn owner_of_network(&self, task: TaskId) -> Owner {
+        let config = |id| Some(self.runner.containers.inspect(id).ok()?.config);
+        let joined = config(ContainerId::of_task(task, 0)).and_then(|own| match own.network {
+            NetworkMode::Container(other) => config(other),
+            _ => None,
+        });
+        joined.map_or(Owner::Task(task), |other| Owner::of(&other))
     }
 
     /// Whether the task whose network it has joined has ended. The namespace then has no links.

@@ -274,7 +274,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     if let Some(failure) =
         revisions.last().and_then(|last| last.state.as_ref().filter(|state| !state.is_open())?.failure())
     {
-        let lines = [format!("the last release has failed: {failure}")].into_iter().chain(failure.undo.lines());
+        let lines = [format!("the last release has failed: {failure}")].into_iter().chain(failure.outcome(stack));
         lines.for_each(|line| eprintln!("note: {}", skep_proto::text::printable(&line)));
     }
     Ok(())

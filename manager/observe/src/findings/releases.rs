@@ -28,12 +28,13 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
         let is_shown = failure.cause != Cause::RolledBack
             && overview.now.since(meta.updated_at) < SHOWN_FOR
             && overview.services_of(stack).next().is_some();
+        let undone = if failure.undo.kept.is_empty() { "undone" } else { "partly undone" };
         is_shown.then(|| Finding {
             outcome: Outcome::Warning,
             topic: format!("release-{stack}"),
-            problem: format!("Revision {} of the stack {stack} has failed, and was undone", release.revision),
+            problem: format!("Revision {} of the stack {stack} has failed, and was {undone}", release.revision),
             cause: format!("The cause is {failure}."),
-            output: failure.undo.lines(),
+            output: failure.outcome(stack),
             advice: vec![Advice::command("Show how its tasks ended", format!("skep stack failures {stack}"))],
             since: meta.updated_at,
             ..Finding::new(Code::ReleaseUndone, Object::Stack(stack.clone()))

@@ -1,4 +1,4 @@
-use skep_proto::model::container::MountKind;
+use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{PreviousSpec, UpdateConfig, UpdateOrder, UpdateState};
@@ -39,6 +39,10 @@ fn data(read_only: bool) -> Mount {
         volume: None,
         tmpfs: None,
     }
+}
+
+fn depend(spec: &mut ServiceSpec, on: &str) {
+    spec.annotations.labels.insert(skep_proto::labels::DEPENDS_ON_LABEL.into(), on.into());
 }
 
 fn release(world: &mut World, id: ServiceId) {
@@ -102,20 +106,76 @@ fn a_crash_rolls_an_update_back() {
     assert!(is_rolled_back(&world, id));
 }
 
+/// A service with that mount, whose new task is about to start.
+fn releasing(mount: Mount, change: impl FnOnce(&mut ServiceSpec)) -> (World, ServiceId) {
+    let mut world = cluster();
+    let id = add(&mut world, "db", |spec| {
+        spec.task.containers[0].mounts.push(mount);
+        change(spec);
+    });
+    let old = newest(&world, id);
+    world.agents_run = false;
+    release(&mut world, id);
+    world.end(&old, TaskState::Shutdown, "");
+    world.settle();
+    (world, id)
+}
+
 #[test]
-fn an_unhealthy_start_rolls_an_update_back_unless_it_has_data() {
-    for read_only in [false, true] {
-        let mut world = cluster();
-        let id = add(&mut world, "db", |spec| spec.task.containers[0].mounts.push(data(read_only)));
-        let old = newest(&world, id);
-        world.agents_run = false;
-        release(&mut world, id);
-        world.end(&old, TaskState::Shutdown, "");
-        world.settle();
-        let reason = Reason::Unhealthy { is_out_of_memory: false, detail: String::new() };
-        report(&mut world, id, PodPhase::Unready.into(), Some(reason));
-        assert_eq!(is_rolled_back(&world, id), read_only);
+fn a_late_or_unhealthy_start_rolls_an_update_back_unless_it_has_data() {
+    let unhealthy = Reason::Unhealthy { is_out_of_memory: false, detail: String::new() };
+    let clock = Mount { source: "/etc/localtime".into(), ..data(false) };
+    for reason in [unhealthy, Reason::NotListening { port: 80, seconds: 180, has_ended: false }] {
+        for (mount, has_data) in [(data(false), true), (data(true), false), (clock.clone(), false)] {
+            let (mut world, id) = releasing(mount, |_| {});
+            report(&mut world, id, PodPhase::Unready.into(), Some(reason.clone()));
+            let rollout = rollout::of(&world.view(), &world.service(id).unwrap(), world.view().now());
+            assert_eq!((!is_rolled_back(&world, id), rollout.may_be_converting), (has_data, has_data), "{reason}");
+            assert_eq!(rollout.looping_at, None);
+        }
     }
+}
+
+#[test]
+fn a_service_with_data_returns_when_it_keeps_crashing_or_as_its_file_says() {
+    let (mut world, id) = releasing(data(false), |_| {});
+    for (restarts, seconds, has_failed) in [(0, 1, false), (7, 13, true)] {
+        crash(&mut world, id, restarts, seconds);
+        assert_eq!(is_rolled_back(&world, id), has_failed);
+    }
+    let (mut world, id) = releasing(data(false), |spec| spec.update.as_mut().unwrap().monitor *= 2);
+    crash(&mut world, id, 0, 1);
+    assert!(is_rolled_back(&world, id));
+}
+
+#[test]
+fn a_short_dependency_waits_for_the_start_and_not_for_health() {
+    for (condition, desired) in [("service_started", TaskState::Running), ("service_healthy", TaskState::Ready)] {
+        let mut world = cluster();
+        world.agents_run = false;
+        let db = add(&mut world, "db", |_| {});
+        let app = add(&mut world, "app", |spec| depend(spec, &format!("db:{condition}")));
+        assert_eq!(newest(&world, app).desired, TaskState::Ready);
+        report(&mut world, db, PodPhase::Unready.into(), None);
+        assert_eq!(newest(&world, app).desired, desired);
+    }
+}
+
+#[test]
+fn the_owner_of_a_shared_network_stops_first_and_counts_the_data_of_those_in_it() {
+    let mut world = cluster();
+    let vpn = add(&mut world, "vpn", |spec| spec.update = Some(UpdateConfig::of_apply(UpdateOrder::StartFirst)));
+    add(&mut world, "torrent", |spec| {
+        let target = format!("{}vpn", skep_proto::model::task_network::SHARED_NETWORK);
+        spec.task.networks.push(skep_proto::model::task::NetworkAttachmentSpec { target, ..Default::default() });
+        spec.task.containers[0].mounts.push(data(false));
+    });
+    world.agents_run = false;
+    release(&mut world, vpn);
+    assert_eq!(newest(&world, vpn).desired, TaskState::Ready);
+    let late = Reason::NotListening { port: 80, seconds: 180, has_ended: false };
+    report(&mut world, vpn, PodPhase::Unready.into(), Some(late));
+    assert!(!is_rolled_back(&world, vpn));
 }
 
 #[test]
@@ -132,16 +192,18 @@ fn a_stopped_task_stays_on_its_lost_node_until_the_next_release() {
 }
 
 #[test]
-fn crashes_fail_no_update_while_its_new_database_may_be_starting() {
-    let mut world = cluster();
-    let db = add(&mut world, "db", |spec| spec.task.containers[0].mounts.push(data(false)));
-    let app = add(&mut world, "app", |spec| {
-        spec.annotations.labels.insert(skep_proto::labels::DEPENDS_ON_LABEL.into(), "db:service_started".into());
-    });
-    release(&mut world, db);
-    release(&mut world, app);
-    for (restarts, seconds, has_failed) in [(0, 1, false), (8, 30, false), (10, 100, true)] {
-        crash(&mut world, app, restarts, seconds);
-        assert_eq!(is_rolled_back(&world, app), has_failed);
+fn crashes_fail_no_update_while_a_changed_dependency_may_be_starting() {
+    for is_changed in [true, false] {
+        let mut world = cluster();
+        let api = add(&mut world, "api", |_| {});
+        let front = add(&mut world, "front", |spec| depend(spec, "api:service_started"));
+        if is_changed {
+            release(&mut world, api);
+        }
+        release(&mut world, front);
+        for (restarts, seconds, has_failed) in [(0, 1, !is_changed), (8, 30, !is_changed), (10, 100, true)] {
+            crash(&mut world, front, restarts, seconds);
+            assert_eq!(is_rolled_back(&world, front), has_failed);
+        }
     }
 }

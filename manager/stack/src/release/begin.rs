@@ -1,14 +1,16 @@
 //! The release that an accepted apply begins. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_plan::{Plan, Step};
-use skep_proto::model::Timestamp;
+use skep_proto::model::dependency::{self, Condition};
 use skep_proto::model::document::Stored;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Part, Release, State};
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::text::clip;
 
 use super::StoredRelease;
@@ -98,7 +100,9 @@ impl NewRelease {
                 replaced.extend(Replaced::all(state, &other).into_iter().map(|(_, one)| (one.key(), one)));
             }
         }
-        Self { replaced: if release.can_undo { replaced.into_values().collect() } else { Vec::new() }, release }
+        let replaced = if release.can_undo { replaced.into_values().collect() } else { Vec::new() };
+        release.one_offs = one_offs(&release, plan, &replaced, state);
+        Self { release, replaced }
     }
 
     /// Adds what the client is shown.
@@ -118,15 +122,56 @@ impl NewRelease {
     }
 }
 
+/// See [`Release::one_offs`]. A file does not say what runs only once, so this goes by what the service has done.
+fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn ClusterState) -> BTreeSet<String> {
+    let mut present = state.services();
+    present.retain(|one| observe::is_of(&one.spec.annotations, &plan.stack));
+    // A first release has nothing to undo, and fails with any of its services.
+    if !release.can_undo || (present.is_empty() && replaced.is_empty()) {
+        return BTreeSet::new();
+    }
+    let mut specs = BTreeMap::from_iter(present.iter().map(|one| (&one.spec.annotations.name, &one.spec)));
+    specs.extend(crate::one_offs::written(plan));
+    let dependencies = specs.values().flat_map(|spec| dependency::read(&spec.annotations.labels).unwrap_or_default());
+    let awaited = dependencies.filter(|one| one.condition != Condition::Started);
+    let awaited = BTreeSet::from_iter(awaited.map(|one| one.service));
+    let running = BTreeSet::from_iter(replaced.iter().filter_map(|one| match &one.earlier {
+        Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
+        Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
+        Earlier::Service { .. } | Earlier::Network(_) => None,
+    }));
+    let may_be_renamed = running.iter().any(|name| !release.services.contains_key(name));
+    let earlier =
+        BTreeSet::from_iter(StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs));
+    let is_one_off = |name: &String, spec: &ServiceSpec| {
+        let service = state.service_named(name);
+        let replaces_server =
+            running.contains(name) || service.as_ref().map_or(may_be_renamed, |one| is_running(one, state));
+        let has_run_once =
+            earlier.contains(name) || service.is_some_and(|one| crate::one_offs::has_completed(&one, state));
+        let may_end = match spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default() {
+            RestartCondition::None => true,
+            RestartCondition::OnFailure => has_run_once,
+            RestartCondition::Any => false,
+        };
+        !awaited.contains(name) && (spec.mode.is_job() || (may_end && !replaces_server && !spec.is_exposed()))
+    };
+    release.services.keys().filter(|name| specs.get(name).is_some_and(|spec| is_one_off(name, spec))).cloned().collect()
+}
+
+fn is_running(service: &Service, state: &dyn ClusterState) -> bool {
+    !crate::one_offs::has_completed(service, state)
+        && !service.spec.mode.is_job()
+        && state.rollout(service, state.now()).ready > 0
+}
+
 fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
     let (name, earlier) = match step {
         Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
             let service = state.service_named(name)?;
             let spec = Box::new(Spec(observe::with_network_names(&service.spec, state)));
             let has_completed = crate::one_offs::has_completed(&service, state);
-            let was_running =
-                !has_completed && !service.spec.mode.is_job() && state.rollout(&service, state.now()).ready > 0;
-            (name, Earlier::Service { spec, has_completed, was_running })
+            (name, Earlier::Service { spec, has_completed, was_running: is_running(&service, state) })
         }
         Step::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
         _ => return None,

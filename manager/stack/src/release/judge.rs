@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::state::{ClusterState, Rollout};
-use skep_proto::model::container::Mount;
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::stack::release::{Cause, Failure, Part, Undo};
+use skep_proto::model::stack::release::{Cause, Failure, Part};
 use skep_proto::model::{Service, Timestamp, dependency};
 
 use super::StoredRelease;
@@ -62,7 +61,7 @@ impl Member {
     }
 
     pub fn has_storage(&self) -> bool {
-        self.service.spec.mounts().any(Mount::is_writable_storage)
+        self.service.spec.task.holds_data()
     }
 
     /// Whether its tasks prove that they are ready.
@@ -72,7 +71,12 @@ impl Member {
         spec.mode.is_job() || AwaitedPorts::of(spec, true).is_some() || checks.any(|check| check.test != ["NONE"])
     }
 
-    fn is_stable(&self, now: Timestamp) -> bool {
+    /// Whether its tasks end by themselves, and no restart helps.
+    pub fn keeps_ending(&self) -> bool {
+        !self.is_ready() && (self.rollout.has_given_up || self.rollout.looping_at.is_some())
+    }
+
+    pub fn is_stable(&self, now: Timestamp) -> bool {
         let is_watched = matches!(self.update(), Some(UpdateState::Updating | UpdateState::RollbackStarted));
         let has_no_process = self.service.spec.mode.is_job() || self.rollout.wanted == 0;
         !is_watched && (has_no_process || now >= self.rollout.ready_at.after(STABLE))
@@ -89,31 +93,33 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
     let (mut members, began) = (Vec::new(), one.document.meta.created_at);
     for name in one.release.services.keys() {
         let Some(member) = Member::of(state, name, now) else {
-            let (service, detail) = (name.clone(), String::new());
-            return Verdict::Failed(Box::new(Failure {
-                cause: Cause::Removed,
-                service,
-                task: None,
-                detail,
-                undo: Undo::default(),
-            }));
+            return Verdict::Failed(Box::new(Failure::new(Cause::Removed, name, String::new())));
         };
         members.push(member);
     }
+    // A one-off's failure waits for the verdict on the others, which it must not cut short.
+    let (mut of_one_off, mut others) = (None, Vec::new());
     for (member, part) in members.iter().zip(one.release.services.values()) {
-        if let Some(cause) = cause(member, *part, &members, (since, now)) {
-            return Verdict::Failed(Box::new(failure(state, member, cause, (began, now))));
+        let Some(cause) = cause(member, *part, &members, (since, now)) else {
+            others.push(member);
+            continue;
+        };
+        let failure = failure(state, member, cause, (began, now));
+        if !one.release.one_offs.contains(member.name()) {
+            return Verdict::Failed(Box::new(failure));
         }
+        of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
     }
+    let members = others;
     let unready = members.iter().filter(|member| !member.is_ready()).min_by_key(|member| member.dependencies().len());
     let Some(late) = unready.or_else(|| members.iter().find(|member| !member.is_stable(now))) else {
-        return Verdict::Succeeded;
+        return of_one_off.map_or(Verdict::Succeeded, |failure| Verdict::Failed(Box::new(failure)));
     };
     if members.iter().all(|member| is_stalled(member, since, now)) {
         return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, (began, now))));
     }
     // A task that has just crashed is ready for a moment at each attempt, and a canary has only some of the requests.
-    let is_doubtful = |member: &Member| {
+    let is_doubtful = |member: &&Member| {
         member.service.canary.is_some()
             || (!member.is_checked() && now < member.rollout.ready_at.after(STARTED))
             || (member.rollout.last_failure.is_some_and(|(at, _)| at >= began) && !member.is_stable(now))
@@ -163,6 +169,6 @@ fn failure(state: &dyn ClusterState, member: &Member, cause: Cause, (began, now)
         (Cause::RolledBack | Cause::Paused, _) => message(),
         _ => ServiceStatus::of(state, member).summary(),
     };
-    let (service, task) = (member.name().to_owned(), task.map(|task| task.id.to_string()));
-    Failure { cause, service, task, detail: skep_proto::text::clip(&detail).to_owned(), undo: Undo::default() }
+    let detail = skep_proto::text::clip(&detail).to_owned();
+    Failure { task: task.map(|task| task.id.to_string()), ..Failure::new(cause, member.name(), detail) }
 }

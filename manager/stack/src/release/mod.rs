@@ -24,7 +24,7 @@ use std::time::Duration;
 use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::ClusterState;
 use skep_proto::model::document::Kind;
-use skep_proto::model::stack::release::{Cause, Failure, Release, State, Undo, Written};
+use skep_proto::model::stack::release::{Cause, Failure, Release, State, Written};
 use skep_proto::model::{Document, Timestamp};
 
 use self::judge::Verdict;
@@ -100,8 +100,7 @@ fn advance(
     let Some(written) = release.written else {
         let apply = apply_of(release);
         if let Some(apply) = apply.filter(|apply| !apply.record.failures.is_empty()) {
-            let (service, detail) = (String::new(), apply.record.failures.join("\n"));
-            let failure = Failure { cause: Cause::Incomplete, service, task: None, detail, undo: Undo::default() };
+            let failure = Failure::new(Cause::Incomplete, "", apply.record.failures.join("\n"));
             return Some(one.with_state(State::Failed(failure)));
         }
         let ended = apply.map_or(one.document.meta, |apply| apply.document.meta);

@@ -9,6 +9,7 @@ use skep_operations::Backend;
 use skep_operations::listeners::{dead_routes, listening};
 use skep_plan::{Refusal, Wanted};
 use skep_proto::model::feature::Feature;
+use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{Service, ServiceSpec, route};
 
@@ -19,7 +20,8 @@ use crate::takeover::Takeover;
 /// How long a silent node may keep a verdict from its client.
 const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes.
+/// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes,
+/// and a service in the network namespace of another one is judged by the ports of that namespace.
 pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Takeover, targets: &mut [Target]) {
     if !state.managers_support(Feature::Stacks) {
         return;
@@ -36,7 +38,15 @@ pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Take
         };
         updates.push((Vec::from_iter(published.iter().filter(is_before).cloned()), &mut spec.0));
     }
-    let before = Vec::from_iter(updates.iter().flat_map(|(before, _)| before).map(|old| old.id));
+    let owner = |spec: &ServiceSpec| state.service_named(spec.task.shared_network()?);
+    let before = updates.iter().flat_map(|(before, spec)| before.iter().cloned().chain(owner(spec)));
+    let before = Vec::from_iter(before.map(|old| old.id));
+    let can_probe_shared = state.nodes().iter().all(|node| node.supports(Feature::SharedPorts));
+    let services = state.services();
+    let owners = BTreeSet::from_iter(services.iter().filter_map(|service| service.spec.task.shared_network()));
+    let changed_owners = updates.iter().filter(|(_, spec)| owners.contains(spec.annotations.name.as_str()));
+    let next_owners =
+        BTreeMap::from_iter(changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())));
     let open = listening(backend, state, before).await;
     let of_compose = takeover.listening(backend).await;
     for (before, spec) in updates {
@@ -45,6 +55,17 @@ pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Take
             port.protocol == Protocol::Tcp && port.published.is_some_and(|own| of_compose.contains(&own))
         };
         ports.extend(spec.ports().filter(accepted).map(|port| port.target));
+        // With Swarm's life cycle, the services that listen in its namespace start only once it is ready.
+        if !spec.task.restarts_in_place && owners.contains(spec.annotations.name.as_str()) {
+            ports.clear();
+        }
+        if let Some(owner) = owner(spec)
+            && can_probe_shared
+            && spec.task.restarts_in_place
+        {
+            let next = next_owners.get(&owner.spec.annotations.name).unwrap_or(&owner.spec);
+            ports.extend(awaited_in_network(&owner.spec, next, open.get(&owner.id)));
+        }
         if let Some(update) = &mut spec.update {
             update.awaited_ports = ports.into_iter().collect();
         }
@@ -96,6 +117,16 @@ fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
         .into_iter()
         .filter_map(|(address, to)| Some((*before.get(&address)?, to)))
         .filter(|(from, to)| from != to)
+        .collect()
+}
+
+/// The ports that a service must keep open in the network namespace of another one, which changes from `old` to `new`:
+/// the published ports and the ports of routes that accept now.
+pub(super) fn awaited_in_network(old: &ServiceSpec, new: &ServiceSpec, open: Option<&BTreeSet<u16>>) -> Vec<u16> {
+    let routed = AwaitedPorts::of(new, false).into_iter().flat_map(|awaited| awaited.ports);
+    awaited(old, new, open)
+        .into_iter()
+        .chain(routed.filter(|port| open.is_some_and(|open| open.contains(port))))
         .collect()
 }
 

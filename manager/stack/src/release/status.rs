@@ -98,6 +98,9 @@ impl ServiceStatus {
 
 /// What a task does at present. Unlike [`trouble`], it is no part of a verdict, which outlasts the task.
 fn activity(state: &dyn ClusterState, member: &Member) -> Option<&'static str> {
+    if member.rollout.may_be_converting {
+        return None;
+    }
     let task = state.task(member.rollout.failed.or(member.rollout.waiting)?)?;
     let is_up = task.in_place().is_some_and(|status| status.phase == PodPhase::Unready);
     match task.status.reason {
@@ -132,6 +135,11 @@ pub(super) fn with_old_tasks(count: usize, trouble: &str) -> String {
 fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
     let Member { service, rollout } = member;
     let is_updating = member.update() == Some(UpdateState::Updating);
+    if rollout.may_be_converting {
+        let why = rollout.waiting.and_then(|id| state.task(id)?.status.reason);
+        let why = why.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        return Some(format!("it is still starting{why}, and is left running because it may be converting its data"));
+    }
     if let Some(failed) = rollout.failed.and_then(|id| state.task(id)) {
         return Some(end_of(&failed));
     }

@@ -25,7 +25,8 @@ fn cluster(first: &str) -> Fake {
 fn apply(fake: &mut Fake, services: &str) -> crate::Answer {
     let service = |text: &str| {
         let (name, image) = text.split_once('=').unwrap();
-        format!("{name}: {{image: '{image}', volumes: [{}]}}", if image.starts_with("db") { "'data:/d'" } else { "" })
+        let volume = if image.starts_with("db") { "'data:/d'" } else { "" };
+        format!("{name}: {{image: '{image}', restart: always, volumes: [{volume}]}}")
     };
     let answer = fake.apply(&format!(
         "services: {{{}}}\nvolumes: {{data: }}",
@@ -65,7 +66,7 @@ fn a_crash_loop_undoes_the_release_and_the_same_files_try_all_of_it_again() {
         assert_eq!((&*running(&fake), states(&fake)), ("old=x:1 web=x:1", vec!["applied", "failed, undone"]));
     }
     assert_eq!(
-        failure(&fake).undo.lines(),
+        failure(&fake).outcome(STACK),
         ["back at the earlier version: demo_old, demo_web", "removed again: demo_worker"]
     );
     apply(&mut fake, "web=x:3");
@@ -81,7 +82,7 @@ fn a_database_that_runs_is_not_downgraded() {
         ("pg=db:2 web=crashes", "pg=db:2 web=x:1", "demo_pg"),
         ("cache=x:1 db=db:2 web=crashes", "cache=x:1 db=db:2 web=x:1", "demo_cachedemo_db"),
         ("new=crashes web=db:1", "web=db:1", "demo_web"),
-        ("pg=db:1 web=crashes", "db=db:1 web=x:1", ""),
+        ("pg=db:1 web=crashes", "pg=db:1 web=x:1", "demo_pg"),
     ] {
         let mut fake = cluster("db=db:1 web=x:1");
         apply(&mut fake, failing);
@@ -93,7 +94,7 @@ fn a_database_that_runs_is_not_downgraded() {
 #[test]
 fn a_return_to_what_another_failed_release_has_left_is_no_manual_change() {
     let mut fake = cluster("db=db:1 web=x:1");
-    for failing in ["db=db:2 web=crashes", "pg=db:2 web=crashes"] {
+    for failing in ["db=db:2 web=crashes", "pg=crashes web=x:1"] {
         apply(&mut fake, failing);
         pass(&mut fake, 10);
         assert_eq!(running(&fake), "db=db:2 web=x:1");
@@ -110,7 +111,76 @@ fn crashes_beside_a_database_that_has_just_started_are_no_verdict() {
     pass(&mut fake, 40);
     assert_eq!(states(&fake), ["applied", "in progress"]);
     pass(&mut fake, 40);
-    assert_eq!((&*running(&fake), states(&fake)), ("db=db:1 web=x:1", vec!["applied", "failed, undone"]));
+    assert_eq!((&*running(&fake), states(&fake)), ("db=db:1 web=x:1", vec!["applied", "failed, partly undone"]));
+}
+
+#[test]
+fn in_a_stack_with_data_only_the_service_that_fails_returns() {
+    let mut fake = cluster("db=db:1 old=x:1 search=x:1 web=x:1");
+    apply(&mut fake, "db=db:1 old=x:1 search=crashes web=x:2");
+    pass(&mut fake, 10);
+    assert_eq!(running(&fake), "db=db:1 old=x:1 search=x:1 web=x:2");
+    let expected = [
+        "back at the earlier version: demo_search",
+        "left at the new version, which may have changed data: demo_web",
+        "`skep stack rollback demo` returns all services to the earlier version, but not their data",
+    ];
+    assert_eq!(failure(&fake).outcome(STACK), expected);
+    fake.roll_back(None);
+    assert_eq!(running(&fake), "db=db:1 old=x:1 search=x:1 web=x:1");
+}
+
+#[test]
+fn a_service_with_data_that_has_started_returns_only_if_it_keeps_ending() {
+    let unready = Rollout { wanted: 1, has_started: true, ..Rollout::default() };
+    for (rollout, expected) in [
+        (Rollout { may_be_converting: true, ..unready }, "db=db:2 web=x:2"),
+        // Its node is lost.
+        (unready, "db=db:2 web=x:2"),
+        (Rollout { has_started: false, ..unready }, "db=db:1 web=x:2"),
+        (Rollout { has_given_up: true, ..unready }, "db=db:1 web=x:2"),
+    ] {
+        let mut fake = cluster("db=db:1 web=x:1");
+        fake.rollouts.insert("db:2", rollout);
+        apply(&mut fake, "db=db:2 web=x:2");
+        pass(&mut fake, 700);
+        assert_eq!((&*running(&fake), &*failure(&fake).service), (expected, "demo_db"), "{rollout:?}");
+    }
+}
+
+#[test]
+fn a_failed_one_off_undoes_nothing_unless_a_service_waits_for_it() {
+    for (condition, expected, state) in [
+        ("service_started", "seed=waits web=x:2", "applied, a one-off failed"),
+        ("service_completed_successfully", "web=x:1", "failed"),
+    ] {
+        let mut fake = cluster("web=x:1");
+        fake.rollouts.get_mut("waits").unwrap().has_given_up = true;
+        fake.apply(&format!(
+            "services: {{seed: {{image: waits, restart: 'no', deploy: {{update_config: {{failure_action: rollback}}}}}}, \
+             web: {{image: 'x:2', depends_on: {{seed: {{condition: {condition}}}}}}}}}"
+        ));
+        pass(&mut fake, 10);
+        assert_eq!(running(&fake), expected);
+        assert!(states(&fake)[1].starts_with(state), "{:?}", states(&fake));
+        assert_eq!(fake.history().revisions[1].failed, state == "failed", "a rollback may return to it");
+    }
+}
+
+#[test]
+fn a_service_in_the_network_of_a_changed_one_is_judged_with_it() {
+    let file = |vpn: &str| {
+        format!(
+            "services: {{vpn: {{image: '{vpn}'}}, torrent: {{image: 'x:1', restart: always, network_mode: 'service:vpn'}}}}"
+        )
+    };
+    let mut fake = cluster("vpn=x:0");
+    fake.apply(&file("x:2"));
+    pass(&mut fake, 100);
+    fake.rollouts.insert("x:1", Rollout { wanted: 1, has_given_up: true, ..Rollout::default() });
+    fake.apply(&file("x:3"));
+    pass(&mut fake, 10);
+    assert_eq!((&*running(&fake), &*failure(&fake).service), ("torrent=x:1 vpn=x:2", "demo_torrent"));
 }
 
 #[test]
@@ -152,7 +222,7 @@ fn only_a_release_that_nothing_works_on_stalls() {
 fn nothing_returns_where_the_file_says_so_or_the_stack_is_being_removed() {
     let mut fake = cluster("api=x:1 web=x:1");
     fake.apply(
-        "services: {api: {image: 'x:2'}, web: {image: crashes, deploy: {update_config: {failure_action: pause}}}}",
+        "services: {api: {image: 'x:2'}, web: {image: crashes, restart: always, deploy: {update_config: {failure_action: pause}}}}",
     );
     pass(&mut fake, 10);
     assert_eq!((&*running(&fake), states(&fake)), ("api=x:2 web=crashes", vec!["applied", "failed"]));
@@ -182,6 +252,7 @@ fn an_update_awaits_the_published_ports_that_accepted() {
     let (old, new) = (spec("'80:80', '443:443', '53:53/udp', '9:9'"), spec("'80:8000', '443:443', '53:53/udp', '1:1'"));
     assert_eq!(ports::awaited(&old, &new, Some(&[9, 53, 80].into())), [8000]);
     assert_eq!(ports::awaited(&old, &new, None), [0; 0]);
+    assert_eq!(ports::awaited_in_network(&old, &old, Some(&[80, 81].into())), [80]);
 }
 
 #[test]
@@ -221,7 +292,7 @@ fn a_service_does_not_return_to_a_port_that_a_remaining_one_has_taken() {
     let file =
         |more: &str| format!("services: {{db: {{image: 'db:2', volumes: ['data:/d']{more}}}}}\nvolumes: {{data: }}");
     fake.apply(&file("}, proxy: {image: x, ports: ['80:80']"));
-    fake.apply(&file(", ports: ['80:80']}, new: {image: crashes"));
+    fake.apply(&file(", ports: ['80:80']}, new: {image: crashes, restart: always"));
     pass(&mut fake, 10);
     assert_eq!((&*running(&fake), failure(&fake).undo.restored.len()), ("db=db:2", 0));
 }

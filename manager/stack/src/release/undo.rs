@@ -25,6 +25,8 @@ use crate::{observe, planner};
 
 /// For the tasks of a failed release to end, and the containers of Compose to start.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(180);
+/// For the services that stay to show whether they work. One that fails in this time returns by its own rollback.
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An object as it was before a release changed or removed it.
 #[derive(Clone, Serialize, Deserialize)]
@@ -82,16 +84,26 @@ impl Replaced {
 
 /// The state of a release that has just failed.
 pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure: Failure, now: Timestamp) -> State {
-    let culprit = Member::of(state, &failure.service, now);
-    let is_own = matches!(one.release.services.get(&failure.service), Some(Part::Created | Part::Changed));
+    if failure.is_of_one_off {
+        return State::Failed(failure);
+    }
+    let is_written = |name: &str| matches!(one.release.services.get(name), Some(Part::Created | Part::Changed));
+    let mut culprit = Member::of(state, &failure.service, now);
+    // An unchanged service that fails in a new network namespace shows a fault of the service that owns it.
+    if !is_written(&failure.service) {
+        culprit = culprit.and_then(|own| Member::of(state, own.service.spec.task.shared_network()?, now));
+    }
     // A manual rollback keeps the spec that it leaves, and concerns only its service.
     let wants_undo = |member: &Member| match &member.service.spec.update {
         _ if member.is_rolled_back() => member.service.previous.is_none(),
         Some(update) => update.failure_action == FailureAction::Rollback,
         None => true,
     };
-    if one.release.can_undo && is_own && culprit.as_ref().is_some_and(wants_undo) {
-        failure.undo = super::undo_choice::choose(state, one, &failure.service, now);
+    if let Some(culprit) = culprit.filter(|culprit| one.release.can_undo && is_written(culprit.name())) {
+        failure.undo = match wants_undo(&culprit) {
+            true => super::undo_choice::choose(state, one, culprit.name(), now),
+            false => super::undo_choice::nothing(state, one, now),
+        };
         failure.undo.closed = super::undo_choice::closed_routes(state, one, &failure.undo);
     }
     if failure.undo.restarted.is_empty() {
@@ -144,17 +156,39 @@ pub(super) fn advance(
     let mut members = undo.restored.iter().chain(rolled_back).filter_map(|name| Member::of(state, name, now));
     let is_back = |member: &Member| member.is_ready() && member.update() != Some(UpdateState::RollbackStarted);
     match members.find(|member| !is_superseded && !is_back(member)) {
-        None if undo.is_empty() => failed(undo.clone()),
-        None => Some(one.with_state(State::Undone(failure.clone()))),
+        None => {
+            let undo = if is_superseded { undo.clone() } else { settled(state, one, undo, now)? };
+            let state = if undo.is_empty() { State::Failed } else { State::Undone };
+            Some(one.with_state(state(Failure { undo, ..failure.clone() })))
+        }
         Some(late) => {
             let is_hopeless = matches!(late.update(), Some(UpdateState::Paused | UpdateState::RollbackPaused))
-                || late.rollout.has_given_up
-                || late.rollout.looping_at.is_some()
+                || late.keeps_ending()
                 || is_stalled(&late, one.document.meta.updated_at, now);
             let error = format!("service {}: {}", late.name(), ServiceStatus::of(state, &late).summary());
             if is_hopeless { failed(Undo { error: Some(error), ..undo.clone() }) } else { None }
         }
     }
+}
+
+/// The undo as it has turned out. `None` while a service that stays is still being updated, because the verdict must
+/// say which version it runs.
+fn settled(state: &dyn ClusterState, one: &StoredRelease, undo: &Undo, now: Timestamp) -> Option<Undo> {
+    let (mut settled, may_wait) = (undo.clone(), now < one.document.meta.updated_at.after(SETTLING_TIMEOUT));
+    for member in undo.kept.iter().filter_map(|name| Member::of(state, name, now)) {
+        let is_done = match member.update() {
+            Some(UpdateState::Updating | UpdateState::RollbackStarted) => member.rollout.may_be_converting,
+            Some(_) => true,
+            None => member.is_ready() || member.service.previous.is_none(),
+        };
+        if may_wait && !is_done {
+            return None;
+        }
+        if member.is_rolled_back() {
+            settled.restored.extend(settled.kept.take(member.name()));
+        }
+    }
+    Some(settled)
 }
 
 /// A service whose restored spec has failed too, and was rolled back in turn.

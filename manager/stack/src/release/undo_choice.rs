@@ -1,4 +1,14 @@
 //! Which services of a failed release return, which are removed, and which stay. Pure.
+//!
+//! skep cannot see what a program has done to its data, or to its database. So it undoes little.
+//!
+//! | the stack | the service | when the release fails |
+//! |---|---|---|
+//! | has no data | any | returns, so that one version runs |
+//! | has data | does not fail | stays |
+//! | has data | fails, and has no data of its own | returns |
+//! | has data | has data, and keeps ending or has never started | returns |
+//! | has data | has data, and has started | stays, however late it is |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +16,7 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::service::FailureAction;
 use skep_proto::model::stack::release::{Part, Undo};
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{Annotations, ServiceSpec, Timestamp, dependency, route};
+use skep_proto::model::{ServiceSpec, Timestamp, dependency, route};
 use skep_proto::reference::Reference;
 
 use super::StoredRelease;
@@ -21,53 +31,87 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
         replaced.iter().filter(|(_, one)| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
     let was_running = BTreeSet::from_iter(was_running.map(|(_, one)| &one.name));
     let containers = Vec::from_iter(replaced.iter().filter_map(|(_, one)| one.container()));
-    let mut gone = earlier.clone();
-    gone.retain(|name, _| !one.release.services.contains_key(*name) && state.service_named(name).is_none());
-    for (name, part) in &one.release.services {
-        let Some(member) = Member::of(state, name, now).filter(|member| is_untouched(one, &member.service)) else {
-            continue;
-        };
-        let spec = &member.service.spec;
-        let has_new_data =
-            name != culprit && member.has_storage() && member.rollout.has_started && member.rollout.failed.is_none();
-        let returns = match &spec.update {
-            Some(update) => update.failure_action == FailureAction::Rollback,
-            None if was_running.contains(name) => true,
-            // A one-off. If it keeps failing, it would keep trying its migration under the earlier release.
-            None => member.rollout.failed.is_some() && !member.rollout.has_given_up,
-        };
-        if *part == Part::Created {
-            // Under its old name, the same image can read the data.
-            let is_renamed = gone
-                .values()
-                .any(|old| share_storage(old, spec) && old.task.images().next() == spec.task.images().next());
-            let is_taken_over = containers.iter().any(|old| is_same_program(old, one.stack(), spec));
-            if has_new_data && !is_renamed && !is_taken_over {
-                undo.kept.insert(name.clone());
-            } else if !(spec.update.is_none() && member.rollout.is_busy) {
-                // The exception is a one-off that runs, and may be a migration.
-                undo.removed.insert(name.clone());
-            }
-        } else if earlier.contains_key(name) && (returns || member.is_rolled_back()) {
-            let into = if has_new_data && !member.is_rolled_back() { &mut undo.kept } else { &mut undo.restored };
-            into.insert(name.clone());
-        }
-    }
-    undo.restored.extend(gone.into_keys().cloned());
+    let mut services = state.services();
+    services.retain(|service| observe::is_of(&service.spec.annotations, one.stack()));
+    let mut specs = services.iter().map(|service| &service.spec).chain(earlier.values().copied());
+    let has_data = specs.any(|spec| spec.task.holds_data());
+    let may_return = |member: &Member, part: &Part| !has_data || has_failed(member, *part, culprit);
+    let members = written(state, one, now);
+
     // Compose's containers cannot reach the stack's services, so all of them return or none.
-    if !containers.is_empty() && undo.restored.is_empty() && undo.removed.iter().eq(one.release.services.keys()) {
+    let can_hand_back = |(member, part): &(Member, Part)| {
+        let is_same = containers.iter().any(|old| is_same_program(old, one.stack(), &member.service.spec));
+        *part == Part::Created
+            && !is_running_one_off(member)
+            && (may_return(member, part) || is_same || !member.rollout.has_started)
+    };
+    let is_whole = earlier.is_empty() && members.len() == one.release.services.len();
+    if !containers.is_empty() && is_whole && members.iter().all(can_hand_back) {
+        undo.removed = one.release.services.keys().cloned().collect();
         undo.restarted = containers.iter().map(|found| found.name.clone()).collect();
         return undo;
     }
     // A first release stays, so that the user can look at it.
-    let is_older = |of: &Annotations| {
-        observe::is_of(of, one.stack()) && one.release.services.get(&of.name) != Some(&Part::Created)
-    };
-    if undo.restored.is_empty() && !state.services().iter().any(|service| is_older(&service.spec.annotations)) {
-        return Undo::default();
+    let is_created = |name: &String| one.release.services.get(name) == Some(&Part::Created);
+    if earlier.is_empty() && services.iter().all(|service| is_created(&service.spec.annotations.name)) {
+        return undo;
+    }
+    for (member, part) in &members {
+        let name = &member.service.spec.annotations.name;
+        let wants_return = match &member.service.spec.update {
+            _ if *part == Part::Created => !is_running_one_off(member),
+            Some(update) => update.failure_action == FailureAction::Rollback && earlier.contains_key(name),
+            None if was_running.contains(name) => true,
+            // A one-off. If it keeps failing, it would keep trying its migration under the earlier release.
+            None => member.rollout.failed.is_some() && !member.rollout.has_given_up && earlier.contains_key(name),
+        };
+        let into = match part {
+            Part::Created if wants_return && may_return(member, part) => &mut undo.removed,
+            _ if member.is_rolled_back() || (wants_return && may_return(member, part)) => &mut undo.restored,
+            _ if member.service.spec.update.is_some() || was_running.contains(name) => &mut undo.kept,
+            // A one-off has no version that runs.
+            _ => continue,
+        };
+        into.insert(name.clone());
+    }
+    // A service that returns may need a removed one without naming it.
+    if !has_data || !undo.is_empty() {
+        let is_gone =
+            |name: &&&String| !one.release.services.contains_key(**name) && state.service_named(name).is_none();
+        undo.restored.extend(earlier.keys().filter(is_gone).map(|name| (*name).clone()));
     }
     keep_together(&mut undo, state, &earlier, culprit);
     undo
+}
+
+/// For a failure that undoes nothing: the changed services stay at the new version.
+pub(super) fn nothing(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Undo {
+    let changed = written(state, one, now).into_iter().filter(|(_, part)| *part == Part::Changed);
+    let kept = changed.filter(|(member, _)| !member.is_rolled_back()).map(|(member, _)| member.name().to_owned());
+    Undo { kept: kept.collect(), ..Undo::default() }
+}
+
+/// The services that the release has created or changed, and nobody else since.
+fn written(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Vec<(Member, Part)> {
+    let parts = one.release.services.iter().filter(|(_, part)| matches!(part, Part::Created | Part::Changed));
+    let members = parts.filter_map(|(name, part)| Some((Member::of(state, name, now)?, *part)));
+    members.filter(|(member, _)| is_untouched(one, &member.service)).collect()
+}
+
+/// Whether a service of a stack with data has failed in a way that lets it return.
+fn has_failed(member: &Member, part: Part, culprit: &str) -> bool {
+    let rollout = &member.rollout;
+    if member.name() == culprit {
+        return member.keeps_ending() || !(rollout.may_be_converting || (member.has_storage() && rollout.has_started));
+    }
+    // The crashes of any other may still end. Its own update rolls it back if they do not.
+    let has_own_rollback = part == Part::Changed && member.service.spec.update.is_some();
+    rollout.has_given_up || (rollout.failed.is_some() && !has_own_rollback && !member.has_storage())
+}
+
+/// It may be a migration, which must not be cut short.
+fn is_running_one_off(member: &Member) -> bool {
+    member.service.spec.update.is_none() && member.rollout.is_busy
 }
 
 /// See [`Undo::closed`].
@@ -85,8 +129,8 @@ pub(super) fn closed_routes(state: &dyn ClusterState, one: &StoredRelease, undo:
 
 /// A service that stays at the new version keeps what it may need, and what it has taken from another.
 fn keep_together(undo: &mut Undo, state: &dyn ClusterState, earlier: &BTreeMap<&String, &ServiceSpec>, culprit: &str) {
-    if !undo.kept.is_empty() {
-        // It may use any new service without naming it.
+    // It may use any new service without naming it. But one that fails must make room for the one that it replaced.
+    if !undo.kept.is_empty() && undo.restored.iter().all(|name| state.service_named(name).is_some()) {
         undo.kept.extend(undo.removed.iter().filter(|name| *name != culprit).cloned());
         undo.removed.retain(|name| name == culprit);
     }
@@ -142,6 +186,6 @@ fn share_entrance(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 }
 
 fn share_storage(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let mut written = one.mounts().filter(|mount| mount.is_writable_storage() && !mount.source.is_empty());
-    written.any(|mount| other.mounts().any(|own| own.is_writable_storage() && own.source == mount.source))
+    let mut written = one.mounts().filter(|mount| mount.holds_data() && !mount.source.is_empty());
+    written.any(|mount| other.mounts().any(|own| own.holds_data() && own.source == mount.source))
 }

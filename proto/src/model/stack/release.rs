@@ -30,6 +30,9 @@ pub struct Release {
     pub warnings: Vec<String>,
     /// The services that decide its verdict.
     pub services: BTreeMap<String, Part>,
+    /// Those of them that may run only once, and whose result no service waits for. Their failure undoes nothing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub one_offs: BTreeSet<String>,
     /// The open releases that it takes over, each with whether it served then.
     pub supersedes: BTreeMap<u64, bool>,
     /// The earlier specs are stored with it, and return if it fails.
@@ -83,6 +86,9 @@ pub struct Failure {
     /// For display.
     pub detail: String,
     pub undo: Undo,
+    /// The service is one of [`Release::one_offs`], and all other services work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_one_off: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,7 +110,7 @@ pub enum Cause {
 pub struct Undo {
     pub restored: BTreeSet<String>,
     pub removed: BTreeSet<String>,
-    /// They run on their own storage, which the earlier version may no longer read.
+    /// They stay at the new version, which may have changed the stack's data.
     pub kept: BTreeSet<String>,
     /// The containers of Compose that the release had stopped, if they return.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -146,7 +152,8 @@ impl State {
 
     /// Whether a rollback skips its revision.
     pub fn is_bad(&self) -> bool {
-        self.failure().is_some() || matches!(self, Self::Superseded { was_serving: false, .. })
+        self.failure().is_some_and(|failure| !failure.is_of_one_off)
+            || matches!(self, Self::Superseded { was_serving: false, .. })
     }
 
     /// The word of `skep stack history` and the dashboard.
@@ -156,9 +163,34 @@ impl State {
             Self::Succeeded => "applied",
             Self::Superseded { .. } => "superseded",
             Self::Undoing(_) => "failed, being undone",
-            Self::Undone(_) => "failed, undone",
+            Self::Undone(failure) if failure.undo.kept.is_empty() => "failed, undone",
+            Self::Undone(_) => "failed, partly undone",
+            Self::Failed(failure) if failure.is_of_one_off => "applied, a one-off failed",
             Self::Failed(_) => "failed",
         }
+    }
+}
+
+impl Failure {
+    pub fn new(cause: Cause, service: &str, detail: String) -> Self {
+        Self { cause, service: service.to_owned(), task: None, detail, undo: Undo::default(), is_of_one_off: false }
+    }
+
+    /// What became of the services of `stack`, for people.
+    pub fn outcome(&self, stack: &str) -> Vec<String> {
+        if self.is_of_one_off {
+            let service = &self.service;
+            return vec![format!(
+                "no service waits for {service}, so nothing was undone: the others have the new version"
+            )];
+        }
+        let mut lines = self.undo.lines();
+        if !self.undo.kept.is_empty() {
+            lines.push(format!(
+                "`skep stack rollback {stack}` returns all services to the earlier version, but not their data"
+            ));
+        }
+        lines
     }
 }
 
@@ -182,13 +214,12 @@ impl Undo {
         self.restored.is_empty() && self.removed.is_empty()
     }
 
-    /// For people.
-    pub fn lines(&self) -> Vec<String> {
+    fn lines(&self) -> Vec<String> {
         let parts = [
             ("back at the earlier version", &self.restored),
             ("removed again", &self.removed),
             ("guarded paths stay closed until a service has them, or `skep route rm`", &self.closed),
-            ("left at the new version, which may have changed its data", &self.kept),
+            ("left at the new version, which may have changed data", &self.kept),
             ("handed back to Compose", &self.restarted),
             ("Compose's containers stay stopped; to return to them, remove the stack and start them", &self.stopped),
         ];

@@ -65,7 +65,7 @@ fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Markup 
                 @else if is_current { ", current" }
                 small { (revision.source) @if !revision.summary.is_empty() { " · " (revision.summary) } }
                 @if let Some(failure) = revision.state.as_ref().filter(|state| !state.is_open()).and_then(State::failure) {
-                    small { (failure) @for line in failure.undo.lines() { br; (line) } }
+                    small { (failure) @for line in failure.outcome(&revision.wanted.name) { br; (line) } }
                 }
             }
             @match index.checked_sub(1) {

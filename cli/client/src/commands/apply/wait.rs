@@ -121,7 +121,7 @@ pub async fn wait(
                     report.lines = recorded_lines(client, &failure.service).await.unwrap_or_default();
                 }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
-                let undo = String::from_iter(failure.undo.lines().iter().map(|line| format!("\n{line}")));
+                let undo = String::from_iter(failure.outcome(stack).iter().map(|line| format!("\n{line}")));
                 bail!("{failure}{report}{advice}{undo}");
             }
         }

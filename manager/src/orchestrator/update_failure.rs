@@ -1,0 +1,71 @@
+//! Which faults of a new task fail its update.
+//!
+//! | the new task | of a service without data | of a service with data |
+//! |---|---|---|
+//! | ends, and is not restarted in place | fails it | fails it |
+//! | crashes, and is restarted in place | fails it | fails it when the crashes continue |
+//! | is alive, but late or unhealthy | fails it | is left running, because it may be converting its data |
+//!
+//! A crash is excused while a dependency is still starting. An `update_config` of the user keeps Swarm's meaning: any
+//! early crash counts, and so does a task that turns unhealthy after it was ready.
+
+use std::time::Duration;
+
+use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::service::UpdateConfig;
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Service, TaskState, Timestamp};
+
+use super::{Input, in_place};
+use crate::store::{State, TaskRow};
+
+/// A program without a health check counts as ready before it accepts connections. It gets this much time for that.
+const WARM_UP: Duration = Duration::from_secs(60);
+
+pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &UpdateConfig) -> bool {
+    let Input { state, service, .. } = *input;
+    let is_excused = |at| config.is_of_apply() && is_dependency_starting(input, at);
+    if matches!(row.state, TaskState::Failed | TaskState::Rejected) {
+        let (ended, started) = (Timestamp(row.status_ms), state.extra(handle).map_or(0, |extra| extra.started_ms));
+        let is_early = started == 0 || ended.since(Timestamp(started)) <= config.monitor;
+        let is_replaced = row.state == TaskState::Failed
+            && !service.spec.task.restarts_in_place
+            && service.spec.task.restart.as_ref().is_none_or(|policy| policy.condition != RestartCondition::None);
+        return is_early && !(is_replaced && is_excused(ended));
+    }
+    let is_starting = row.state < TaskState::Running;
+    let crash_counts = |at: Timestamp| {
+        let is_early = is_starting || at.since(Timestamp(row.status_ms)) <= config.monitor;
+        let must_repeat = config.is_of_apply() && holds_data(state, service);
+        (in_place::is_looping(state, handle, row) || (is_early && !must_repeat)) && !is_excused(at)
+    };
+    in_place::crashed_at(state, handle, row).is_some_and(crash_counts)
+        || (in_place::is_late(state, handle) && !holds_data(state, service))
+        || (in_place::is_unhealthy(state, handle)
+            && !((is_starting || config.is_of_apply()) && holds_data(state, service)))
+}
+
+/// Whether a stop of the service's task stops a program with data: its own, or one in its network namespace.
+pub(super) fn holds_data(state: &State, service: &Service) -> bool {
+    service.spec.task.holds_data() || in_network_of(state, service).any(|other| other.spec.task.holds_data())
+}
+
+/// The services that run in the network namespace of `owner`, and so end with its task.
+pub(super) fn in_network_of<'a>(state: &'a State, owner: &'a Service) -> impl Iterator<Item = &'a Service> {
+    let all = state.services().values().map(|other| &**other);
+    all.filter(|other| other.spec.task.shared_network() == Some(&owner.spec.annotations.name))
+}
+
+/// Whether a dependency that has changed since the service's last spec may not have served yet at that time. The
+/// other conditions need no excuse, because the task has waited for them.
+fn is_dependency_starting(input: &Input<'_>, at: Timestamp) -> bool {
+    let (state, services) = (input.state, input.state.services());
+    let last_spec = input.service.previous.as_ref().map_or(0, |previous| previous.spec_version);
+    let dependencies = dependency::read(&input.service.spec.annotations.labels).unwrap_or_default();
+    let unawaited = dependencies.iter().filter(|one| one.condition == Condition::Started);
+    let changed = unawaited.filter_map(|one| services.named(&one.service)).filter(|one| one.spec_version > last_spec);
+    let mut rows = changed.filter_map(|one| services.reference(one.id)).flat_map(|one| state.rows_of_service(one));
+    rows.any(|(_, row)| {
+        row.is_live() && (row.state < TaskState::Running || at < Timestamp(row.status_ms).after(WARM_UP))
+    })
+}
