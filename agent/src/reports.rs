@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skep_proto::model::session::StatusReport;
-use skep_proto::model::{TaskId, TaskState};
+use skep_proto::model::{TaskId, TaskState, TaskStatus};
 use skep_proto::text::clip;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -50,6 +50,8 @@ struct Inner {
 
 struct Entry {
     report: StatusReport,
+    /// This process has made it.
+    is_current: bool,
     /// It was sent at least once.
     sent: bool,
     /// When to send it, or send it again; `None` when the managers have it.
@@ -77,7 +79,7 @@ impl Reports {
         let entries = undelivered
             .into_iter()
             .map(clipped)
-            .map(|report| (report.task, Entry { report, sent: false, due }))
+            .map(|report| (report.task, Entry { report, is_current: false, sent: false, due }))
             .collect();
         Self {
             state,
@@ -99,7 +101,7 @@ impl Reports {
     /// Keeps a status that the managers have, in case they lose it.
     pub fn remember(&self, report: StatusReport) {
         self.withdrawals.send_if_modified(|all| all.note(&report));
-        self.inner().entries.entry(report.task).or_insert(Entry { report, sent: true, due: None });
+        self.inner().entries.entry(report.task).or_insert(Entry { report, is_current: true, sent: true, due: None });
     }
 
     /// Writes a status to disk, then sends it.
@@ -125,7 +127,7 @@ impl Reports {
             };
             let waiting = inner.entries.get(&report.task).filter(|entry| !entry.sent).and_then(|entry| entry.due);
             let due = waiting.map_or(due, |before| before.min(due));
-            inner.entries.insert(report.task, Entry { report, sent: false, due: Some(due) });
+            inner.entries.insert(report.task, Entry { report, is_current: true, sent: false, due: Some(due) });
         }
         self.wake.notify_one();
     }
@@ -167,6 +169,11 @@ impl Reports {
 
     pub fn last(&self, task: TaskId) -> Option<StatusReport> {
         self.inner().entries.get(&task).map(|entry| entry.report.clone())
+    }
+
+    /// The latest status that this process has observed. One of an earlier process may be from before a boot.
+    pub fn observed(&self, task: TaskId) -> Option<TaskStatus> {
+        self.inner().entries.get(&task).filter(|entry| entry.is_current).map(|entry| entry.report.status.clone())
     }
 
     pub fn forget(&self, task: TaskId) {

@@ -45,6 +45,7 @@ struct Inner {
     overlaps: u32,
     writers: Vec<Writer>,
     closed: BTreeSet<(TaskId, u16)>,
+    first_health: BTreeMap<TaskId, HealthStatus>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -95,6 +96,11 @@ impl FakeNode {
             task.containers = Containers::Ended(exit);
         }
         self.changed.send_modify(|n| *n += 1);
+    }
+
+    /// The task has this health after each restart.
+    pub fn start_with_health(&self, task: TaskId, health: HealthStatus) {
+        self.inner().first_health.insert(task, health);
     }
 
     /// The health of the task's running containers changes.
@@ -255,7 +261,8 @@ impl Executor for FakeNode {
     async fn restart(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         let id = unit.task.id;
         self.run(id, Op::Restart, |inner| {
-            inner.tasks.get_mut(&id).ok_or_else(gone)?.containers = Containers::Running(self.running(id));
+            let running = Running { health: inner.first_health.get(&id).copied(), ..self.running(id) };
+            inner.tasks.get_mut(&id).ok_or_else(gone)?.containers = Containers::Running(running);
             *inner.started.entry(id).or_default() += 1;
             Ok(())
         })

@@ -178,6 +178,16 @@ impl Desired {
         live.filter(|entry| services.contains(&entry.task.spec.service)).map(|entry| entry.task.id).collect()
     }
 
+    /// The tasks of the service with that name that are to run on this node.
+    pub fn tasks_named(&self, service: &str) -> Vec<TaskId> {
+        let assigned = self.assigned();
+        let live = assigned.tasks.values().filter(|entry| !entry.gone && !entry.task.observed.is_terminal());
+        let wanted = live.map(|entry| &entry.task).filter(|task| task.desired <= TaskState::Running);
+        let is_of_service =
+            |task: &&AssignedTask| assigned.specs.get(&task.spec).is_some_and(|spec| spec.service_name == service);
+        wanted.filter(is_of_service).map(|task| task.id).collect()
+    }
+
     /// Whether the task is assigned, and is not to stop.
     pub fn wants(&self, task: TaskId) -> bool {
         self.assigned().tasks.get(&task).is_some_and(|entry| !entry.gone && entry.task.desired <= TaskState::Running)

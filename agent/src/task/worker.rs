@@ -1,5 +1,6 @@
 //! Runs the steps of one task, one at a time, until the task is removed.
 
+mod boot_order;
 mod in_place;
 
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use skep_proto::model::{HealthStatus, TaskStatus, Timestamp};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{AWAITED_PAUSE, Retry, Worker, awaited_ports, unwanted};
+use super::{AWAITED_PAUSE, Retry, Worker, awaited_ports, boot_order, unwanted};
 use crate::executor::{Cause, Containers, Exit};
 use crate::task::step::{self, Goal, Ports, Step};
 
@@ -34,6 +34,8 @@ pub(super) struct Runs {
     pause: Duration,
     /// When the next attempt may begin; `None` until an end has been counted.
     due: Option<Instant>,
+    /// Since when it waits for its dependencies after a boot.
+    ordered_since: Option<Instant>,
     /// What keeps it from starting.
     obstacle: Option<Reason>,
     published: Option<(PodStatus, Option<Reason>)>,
@@ -170,10 +172,14 @@ impl Worker {
         if !self.prepare_again().await {
             return false;
         }
-        let writer = self.awaited_writer();
+        let mut obstacle = self.awaited_writer();
+        if cause == Cause::Reboot && obstacle.is_none() {
+            let waited = self.runs.ordered_since.get_or_insert_with(Instant::now).elapsed();
+            obstacle = boot_order::awaited(&self.deps, &self.unit, waited);
+        }
         // The worker's own goal may not have followed the latest assignments yet.
-        if writer.is_some() || !self.deps.desired.goals().contains(&(self.unit.task.id, Goal::Running)) {
-            self.runs.obstacle = writer;
+        if obstacle.is_some() || !self.deps.desired.goals().contains(&(self.unit.task.id, Goal::Running)) {
+            self.runs.obstacle = obstacle;
             tokio::time::sleep(AWAITED_PAUSE).await;
             return false;
         }

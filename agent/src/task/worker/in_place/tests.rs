@@ -168,3 +168,50 @@ async fn after_a_reboot_without_managers_a_task_starts_unless_its_volume_has_a_s
         assert_eq!(world.node.is_running(1), starts);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn after_a_reboot_a_task_waits_for_the_condition_of_its_dependency_but_not_for_ever() {
+    for (condition, health, starts_at_once, starts_in_time) in [
+        ("service_started", HealthStatus::Starting, true, true),
+        ("service_healthy", HealthStatus::Healthy, false, true),
+        ("service_healthy", HealthStatus::Unhealthy, false, true),
+        ("service_healthy", HealthStatus::Starting, false, false),
+    ] {
+        let mut world = running(RestartCondition::None, None).await;
+        let mut spec = Arc::unwrap_or_clone(world.managers.inner().spec.clone().unwrap());
+        (spec.key.service.0, spec.service_name) = (6, "client".into());
+        spec.service_labels.insert(skep_proto::labels::DEPENDS_ON_LABEL.into(), format!("web:{condition}"));
+        let client = AssignedTask { spec: spec.key, ..task(2, TaskState::Running) };
+        send(&world, AssignmentChange::PutSpec(Arc::new(spec))).await;
+        send(&world, AssignmentChange::PutTask(client)).await;
+        lose_managers(&world);
+        world.crash().await;
+        for task in [ID, TaskId(2)] {
+            world.node.end(task, Exit { code: 255, cause: Some(Cause::Reboot), ..Exit::default() });
+        }
+        world.node.start_with_health(ID, HealthStatus::Starting);
+        world.start();
+        sleep(LONG / 2).await;
+        assert_eq!((world.node.is_running(1), world.node.is_running(2)), (true, starts_at_once), "{condition}");
+        world.node.set_health(ID, health);
+        sleep(LONG / 2).await;
+        assert_eq!(world.node.is_running(2), starts_in_time, "{condition} {health:?}");
+        sleep(LONG * 2).await;
+        assert!(world.node.is_running(2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_with_data_is_not_stopped_for_being_late_with_the_life_cycle_of_swarm_either() {
+    let world = world(RestartCondition::Any, None);
+    Arc::make_mut(world.managers.inner().spec.as_mut().unwrap()).task.restarts_in_place = false;
+    world.node.set_closed(ID, 80, true);
+    let awaited = Some(AwaitedPorts { ports: vec![80], timeout: LONG / 2, published: vec![80] });
+    world.managers.assign(AssignedTask { awaited, ..task(1, TaskState::Running) });
+    sleep(LONG).await;
+    let status = world.managers.inner().last[&ID].clone();
+    assert!(matches!((status.state, status.reason), (TaskState::Starting, Some(Reason::NotListening { .. }))));
+    world.node.set_closed(ID, 80, false);
+    sleep(LONG).await;
+    assert_eq!((world.managers.observed(1), world.node.starts()[&ID]), (Some(TaskState::Running), 1));
+}
