@@ -23,6 +23,10 @@ impl Field {
         matches!(self.words()[..], ["UpdateConfig", ..])
     }
 
+    pub fn is_of_restart_policy(&self) -> bool {
+        matches!(self.words()[..], ["TaskTemplate", "RestartPolicy", ..])
+    }
+
     pub fn is_of_rollback_config(&self) -> bool {
         matches!(self.words()[..], ["RollbackConfig", ..])
     }

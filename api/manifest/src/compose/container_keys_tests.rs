@@ -138,30 +138,95 @@ fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
     assert_eq!(condition(&plan(&wanted("services: {a: {image: y, restart: always}}"), &earlier, PRUNE)), Value::Null);
 }
 
+fn current(observed: Observed) -> Observed {
+    Observed { can_restart_in_place: true, ..observed }
+}
+
+/// Whether the written service restarts in place, and its condition.
+fn life_cycle(plan: &Plan) -> (bool, String) {
+    let mut plan = plan.clone();
+    plan.steps.retain(|step| !matches!(step, Step::RemoveService { .. }));
+    let task = written(&plan)["TaskTemplate"].clone();
+    (task["RestartsInPlace"] == true, task["RestartPolicy"]["Condition"].as_str().unwrap_or("any").to_owned())
+}
+
 #[test]
-fn a_service_gets_the_life_cycle_of_compose_only_with_new_tasks() {
-    let current = |observed| Observed { can_restart_in_place: true, ..observed };
-    let planned =
-        |keys: &str, observed: &Observed| plan(&wanted(&format!("services: {{a: {{{keys}}}}}")), observed, PRUNE);
-    let is = |plan: Plan, is_in_place: bool, condition: Option<&str>| {
-        let task = written(&plan)["TaskTemplate"].clone();
-        assert_eq!(
-            (task["RestartsInPlace"] == true, task["RestartPolicy"]["Condition"].as_str()),
-            (is_in_place, condition)
-        );
-    };
+fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
     let first = wanted("services: {a: {image: x}}");
     let earlier = current(applied(&first, Observed::default()));
     assert_eq!(plan(&first, &earlier, PRUNE).to_string(), "stack demo: no changes\n");
-    is(planned("image: x, scale: 2", &earlier), false, Some("on-failure"));
-    is(planned("image: y", &earlier), true, Some("none"));
-    assert!(planned("image: y", &earlier).to_string().contains("service demo_a gets Compose's life cycle"));
+    for (file, is_in_place, condition) in [
+        ("services: {a: {image: y}}", false, "on-failure"),
+        ("services: {a: {image: y, restart: always}}", false, "any"),
+        ("services: {a: {image: x}, added: {image: x}}", false, "on-failure"),
+        ("services: {renamed: {image: x}}", false, "on-failure"),
+        ("services: {a: {image: x}}\nx-life-cycle: compose", true, "none"),
+    ] {
+        assert_eq!(life_cycle(&plan(&wanted(file), &earlier, PRUNE)), (is_in_place, condition.into()), "{file}");
+    }
+    let asked = wanted("services: {a: {image: x}}\nx-life-cycle: compose");
+    assert!(plan(&asked, &earlier, PRUNE).to_string().contains("service demo_a gets Compose's life cycle"));
+    let converted = applied(&asked, earlier);
+    assert!(
+        plan(&asked, &current(converted.clone()), PRUNE).is_empty()
+            && plan(&first, &current(converted), PRUNE).is_empty()
+    );
+}
 
+#[test]
+fn a_new_stack_has_the_life_cycle_of_compose_unless_its_file_asks() {
+    let first = wanted("services: {a: {image: x}}");
     let later = current(applied(&first, current(Observed::default())));
     assert_eq!(plan(&first, &later, PRUNE).to_string(), "stack demo: no changes\n");
-    is(planned("image: x, scale: 2", &later), true, Some("none"));
-    is(planned("image: x, restart: always", &later), true, None);
-    is(planned("image: x, deploy: {restart_policy: {condition: none}}", &later), false, Some("none"));
+    for (file, is_in_place, condition) in [
+        ("services: {a: {image: x, scale: 2}}", true, "none"),
+        ("services: {a: {image: x, restart: always}}", true, "any"),
+        ("services: {a: {image: x, deploy: {restart_policy: {condition: none}}}}", false, "none"),
+        ("services: {a: {image: x}}\nx-life-cycle: swarm", false, "on-failure"),
+    ] {
+        assert_eq!(life_cycle(&plan(&wanted(file), &later, PRUNE)), (is_in_place, condition.into()), "{file}");
+    }
+    let asked = wanted("services: {a: {image: x, deploy: {restart_policy: {condition: none}}}}");
+    let of_swarm = current(applied(&asked, current(Observed::default())));
+    assert_eq!(life_cycle(&plan(&wanted("services: {a: {image: y}}"), &of_swarm, PRUNE)), (true, "none".into()));
+}
+
+#[test]
+fn a_service_with_a_route_or_a_port_is_restarted_and_the_plan_names_the_others_once() {
+    let file = |keys: &str| wanted(&format!("services: {{a: {{{keys}}}}}"));
+    let is_noted = |plan: &Plan| plan.to_string().contains("a crash ends demo_a");
+    for (keys, condition, has_note) in [
+        ("image: x, x-route: a.test", "any", false),
+        ("image: x, ports: ['80:80']", "on-failure", false),
+        ("image: x, x-route: a.test, restart: 'no'", "none", false),
+        ("image: x", "none", true),
+    ] {
+        let first = plan(&file(keys), &current(Observed::default()), PRUNE);
+        assert_eq!((life_cycle(&first), is_noted(&first)), ((true, condition.into()), has_note), "{keys}");
+        let running = current(applied(&file(keys), current(Observed::default())));
+        assert!(plan(&file(keys), &running, PRUNE).is_empty(), "{keys}");
+        assert!(!is_noted(&plan(&file(&keys.replace("image: x", "image: y")), &running, PRUNE)), "{keys}");
+    }
+    // Release 0.5.0 did not restart it. That alone is no reason to replace its task.
+    let mut earlier = current(applied(&file("image: x, x-route: a.test"), current(Observed::default())));
+    let policy = earlier.services.get_mut("demo_a").unwrap().spec.task.restart.get_or_insert_default();
+    policy.condition = skep_proto::model::task::RestartCondition::None;
+    assert_eq!(plan(&file("image: x, x-route: a.test"), &earlier, PRUNE).to_string(), "stack demo: no changes\n");
+    assert_eq!(life_cycle(&plan(&file("image: y, x-route: a.test"), &earlier, PRUNE)), (true, "any".into()));
+}
+
+#[test]
+fn a_commit_that_changes_nothing_starts_nothing() {
+    let first = wanted("services: {a: {image: x}}");
+    let stopped = Observed { stopped: ["demo_a".into()].into(), ..applied(&first, Observed::default()) };
+    let steps = |text: &str, is_pushed| {
+        let mut files = wanted(text);
+        files.checkout.get_or_insert_default().is_pushed = is_pushed;
+        files.checkout.get_or_insert_default().services.entry("demo_a".into()).or_default();
+        plan(&files, &stopped, PRUNE).steps.len()
+    };
+    assert_eq!([true, false].map(|is_pushed| steps("services: {a: {image: x}}", is_pushed)), [0, 1]);
+    assert_eq!(steps("services: {a: {image: x}, b: {image: x}}", true), 2);
 }
 
 #[test]

@@ -4,9 +4,10 @@ use skep_plan::directives::{Directives, LifeCycle, Pull};
 use skep_proto::units::parse_duration;
 
 use super::service::service_name;
+use crate::Problems;
 use crate::reader::Scope;
 use crate::stack::StackService;
-use crate::yaml::Entry;
+use crate::yaml::{Entry, Node};
 
 const DAY: u64 = 24 * 3600;
 
@@ -37,6 +38,17 @@ pub fn read(declared: &[Entry], services: &[StackService], inactive: &[String], 
         }
     }
     directives
+}
+
+/// `x-life-cycle`, which chooses for all services without `deploy.restart_policy`.
+pub fn read_life_cycle(node: &Node, directives: &mut Directives, problems: &mut Problems) {
+    match node.as_text() {
+        Some("compose") => directives.converts_life_cycle = true,
+        Some("swarm") => directives.life_cycles.values_mut().for_each(|own| *own = LifeCycle::Swarm),
+        // A mapping or a list is an anchor of the user's that happens to have this name.
+        None | Some("") => {}
+        Some(other) => problems.add(node.location, format!("x-life-cycle is compose or swarm, not {other:?}")),
+    }
 }
 
 /// The seconds after which a policy pulls again (Compose Specification, `pull_policy`); `None` for other words.

@@ -87,6 +87,9 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
         service::update_defaults::add(&mut services);
     }
     let mut directives = directives::read(top.services, &services, &project.inactive, scope);
+    if let Some(node) = top.life_cycle {
+        directives::read_life_cycle(node, &mut directives, problems);
+    }
     directives.protection = top.protect.and_then(|node| protect::read(node, problems));
     let files = files.used(scope, problems);
     if !scope.options.is_swarm {
@@ -111,6 +114,7 @@ struct TopLevel<'a> {
     secrets: &'a [Entry],
     configs: &'a [Entry],
     protect: Option<&'a Node>,
+    life_cycle: Option<&'a Node>,
 }
 
 impl<'a> TopLevel<'a> {
@@ -127,6 +131,7 @@ impl<'a> TopLevel<'a> {
                 // Obsolete in the Compose Specification, and without effect.
                 "version" => {}
                 "x-protect" => top.protect = Some(&entry.value),
+                "x-life-cycle" => top.life_cycle = Some(&entry.value),
                 // Anchors stand here, under any name.
                 key if key.starts_with("x-") => {}
                 _ => unknown_key(entry, "a Compose file", &TOP_LEVEL, problems),

@@ -80,10 +80,16 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     }
     let mut reasons = own_tasks(service).filter(|task| is_live(task)).map(|task| &task.status.reason);
     let ends_by_itself = reasons.any(|reason| reason.as_ref().is_some_and(Reason::is_volume_in_transit));
+    let mut advice = vec![see_tasks, Advice::logs(name)];
+    let policy = service.service.spec.task.restart.as_ref();
+    if policy.is_some_and(|policy| policy.condition != RestartCondition::Any) && !own_tasks(service).any(is_live) {
+        let text = "Start it again; `restart: unless-stopped` in its file does that after each end";
+        advice.push(Advice::command(text, format!("skep service update --force {word}")));
+    }
     Some(Finding {
         outcome: if ends_by_itself { Outcome::Warning } else { Outcome::Failed },
         problem: format!("{name} is not running: {}", explain(overview, service, attempts)),
-        advice: vec![see_tasks, Advice::logs(name)],
+        advice,
         since,
         ..about_service(Code::ServiceNotRunning, service)
     })

@@ -28,6 +28,8 @@ pub struct Checkout {
     pub import_sources: BTreeMap<String, ImportSource>,
     /// It is a commit of a followed repository: it has all that git tracks, and nothing else.
     pub is_commit: bool,
+    /// The commit is deployed because it is new, and not because somebody has asked for a retry.
+    pub is_pushed: bool,
     /// The apply only prepares `skep service run`, and must not take a running project over.
     pub is_for_run: bool,
 }

@@ -24,6 +24,9 @@ pub struct Directives {
     /// A service without an entry gets Swarm's when its tasks are replaced next.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub life_cycles: BTreeMap<String, LifeCycle>,
+    /// `x-life-cycle: compose`: services that have kept Swarm's life cycle get the one in `life_cycles` now.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub converts_life_cycle: bool,
     /// `None` where it is not known, as in the revisions of 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub variables: Option<VariableUse>,
@@ -43,7 +46,7 @@ pub enum LifeCycle {
     Swarm,
     /// Its node restarts it, by `restart`.
     Compose,
-    /// The same without `restart`, which means `no`.
+    /// The same without `restart`, which means `no` unless the service has a route or a published port.
     ComposeDefault,
 }
 

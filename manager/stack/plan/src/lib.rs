@@ -200,8 +200,15 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
         }
     }
     plan.change_life_cycles(wanted, observed);
-    plan.start_stopped(wanted, observed);
+    plan.note_missing_restarts(wanted, observed);
+    let first_removal = plan.steps.len();
     plan.removals(wanted, observed, how.prune);
+    // Nobody watches a commit, and a service may have been stopped for a restore.
+    if !(plan.is_empty() && wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_pushed)) {
+        let removals = plan.steps.split_off(first_removal);
+        plan.start_stopped(wanted, observed);
+        plan.steps.extend(removals);
+    }
     plan.unused_namespaces(wanted, observed);
     let specs = plan.steps.iter().filter_map(|step| match step {
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => Some((name, spec)),

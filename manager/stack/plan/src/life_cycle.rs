@@ -1,67 +1,128 @@
 //! Chooses between Swarm's life cycle and Compose's, and the policy of a service without `restart`.
 //!
-//! A running service keeps what an earlier release has given it, until its tasks are replaced for another reason.
+//! A service keeps its life cycle until its file asks for the other one. So the stacks of releases before 0.5.0 keep
+//! Swarm's, and pass it on to the services that they gain.
 
-use skep_proto::model::ServiceSpec;
+use skep_proto::labels::{OBJECT_LABEL, RUN_OF_LABEL};
 use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{ServiceSpec, route};
 
 use super::directives::LifeCycle;
-use super::{Field, Fields, Observed, Plan, Step, Wanted};
+use super::{Field, Fields, Observed, Plan, Step, Wanted, listed};
 
 /// The spec of the files `of`, as it is compared with the cluster's.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
-    let (mut spec, seen) = (spec.clone(), observed.services.get(name).map(|seen| &seen.spec.task));
+    let (mut spec, seen) = (spec.clone(), observed.services.get(name).map(|seen| &seen.spec));
+    let is_asked = observed.can_restart_in_place && means_compose(name, of);
     let is_in_place = match seen {
-        Some(seen) => seen.restarts_in_place && of.directives.life_cycles.get(name) != Some(&LifeCycle::Swarm),
-        None => observed.can_restart_in_place && asks_for_compose(name, of),
+        _ if is_asked && of.directives.converts_life_cycle => true,
+        Some(seen) => seen.task.restarts_in_place && !asks_for_swarm(name, of),
+        None => is_asked && (of.is_return || !keeps_swarm(of, observed)),
     };
-    let condition = seen.map(|seen| seen.restart.clone().unwrap_or_default().condition);
+    // A default that an earlier release gave the service changes when its tasks are replaced for another reason.
+    let condition = seen.map(|seen| seen.task.restart.clone().unwrap_or_default().condition);
     if is_in_place || condition != Some(RestartCondition::Any) {
         set(&mut spec, is_in_place, of);
+    }
+    let had_default = observed.last.as_ref().is_some_and(|last| has_default(name, last));
+    if let Some(seen) = seen.filter(|seen| seen.task.restarts_in_place && seen.is_exposed())
+        && condition == Some(RestartCondition::None)
+        && is_in_place
+        && had_default
+        && has_default(name, of)
+    {
+        spec.task.restart.clone_from(&seen.task.restart);
     }
     spec
 }
 
-fn asks_for_compose(name: &str, of: &Wanted) -> bool {
+/// Whether a new stack would give the service Compose's life cycle.
+fn means_compose(name: &str, of: &Wanted) -> bool {
     matches!(of.directives.life_cycles.get(name), Some(LifeCycle::Compose | LifeCycle::ComposeDefault))
 }
 
+fn asks_for_swarm(name: &str, of: &Wanted) -> bool {
+    of.directives.life_cycles.get(name) == Some(&LifeCycle::Swarm)
+}
+
+/// Whether the file has no `restart`, and no other service waits for the service to complete.
+fn has_default(name: &str, of: &Wanted) -> bool {
+    of.directives.default_restart.contains(name)
+}
+
+/// Whether all services of the stack have Swarm's life cycle, and one of them without having asked for it.
+fn keeps_swarm(wanted: &Wanted, observed: &Observed) -> bool {
+    let has_not_asked = |name: &str, spec: &ServiceSpec| {
+        !spec.mode.is_job()
+            && [OBJECT_LABEL, RUN_OF_LABEL].iter().all(|label| !spec.annotations.labels.contains_key(*label))
+            && !observed.last.iter().chain([wanted]).any(|files| asks_for_swarm(name, files))
+    };
+    observed.services.values().all(|seen| !seen.spec.task.restarts_in_place)
+        && observed.services.iter().any(|(name, seen)| has_not_asked(name, &seen.spec))
+}
+
 fn set(spec: &mut ServiceSpec, is_in_place: bool, of: &Wanted) {
-    let (name, task) = (&spec.annotations.name, &mut spec.task);
-    let has_default = of.directives.default_restart.contains(name);
-    task.restarts_in_place |= is_in_place && task.can_restart_in_place();
-    if task.restarts_in_place
-        && (has_default || of.directives.life_cycles.get(name) == Some(&LifeCycle::ComposeDefault))
-    {
-        task.restart.get_or_insert_default().condition = RestartCondition::None;
-    } else if has_default && task.restart.is_none() {
-        task.restart.get_or_insert_default().condition = RestartCondition::OnFailure;
-    }
+    let name = spec.annotations.name.as_str();
+    let (has_default, is_keyless) =
+        (has_default(name, of), of.directives.life_cycles.get(name) == Some(&LifeCycle::ComposeDefault));
+    spec.task.restarts_in_place |= is_in_place && spec.task.can_restart_in_place();
+    let condition = match spec.task.restarts_in_place {
+        // What has a route is a server. What only publishes a port may be done after exit code 0, as certbot is.
+        true if has_default && route::has_any(&spec.annotations.labels) => RestartCondition::Any,
+        true if has_default && spec.is_exposed() => RestartCondition::OnFailure,
+        true if has_default || is_keyless => RestartCondition::None,
+        false if has_default && spec.task.restart.is_none() => RestartCondition::OnFailure,
+        true | false => return,
+    };
+    spec.task.restart.get_or_insert_default().condition = condition;
 }
 
 impl Plan {
-    /// Gives services whose tasks are replaced anyway the life cycle of their files.
+    /// Gives services whose tasks are replaced anyway the life cycle and the default policy of their files.
     pub(super) fn change_life_cycles(&mut self, wanted: &Wanted, observed: &Observed) {
         for step in &mut self.steps {
             let Step::ChangeService { name, spec, fields, .. } = step else { continue };
             let Some((of_files, seen)) = wanted.services.get(name).zip(observed.services.get(name)) else { continue };
-            let is_asked = asks_for_compose(name, wanted) || of_files.task.restarts_in_place;
-            if !fields.iter().any(Field::replaces_tasks) || (is_asked && spec.task.restarts_in_place) {
+            let is_drift =
+                |drift: &super::Drift| drift.service == *name && drift.fields.iter().any(Field::is_of_restart_policy);
+            if !fields.iter().any(Field::replaces_tasks) || self.drift.iter().any(is_drift) {
                 continue;
             }
+            let has_left_swarm = observed.last.as_ref().is_some_and(|last| asks_for_swarm(name, last));
+            let may_change = spec.task.restarts_in_place || wanted.is_return || has_left_swarm;
+            let is_asked = (means_compose(name, wanted) && may_change) || of_files.task.restarts_in_place;
             let before = Fields::of(spec);
-            if std::mem::take(&mut spec.task.restarts_in_place) {
+            let was_in_place = std::mem::take(&mut spec.task.restarts_in_place);
+            if was_in_place {
                 spec.task.restart.clone_from(&of_files.task.restart);
             }
-            set(spec, is_asked && observed.can_restart_in_place, wanted);
+            set(spec, is_asked && (was_in_place || observed.can_restart_in_place), wanted);
             fields.extend(before.diff(&Fields::of(spec)));
             if spec.task.restarts_in_place && !seen.spec.task.restarts_in_place {
-                let how = match spec.task.restart.clone().unwrap_or_default().condition {
-                    RestartCondition::None => "it is not restarted after a failure unless `restart` says so",
-                    RestartCondition::OnFailure | RestartCondition::Any => "its node restarts the same container",
-                };
-                self.notes.push(format!("service {name} gets Compose's life cycle: {how}, and a stop lasts"));
+                self.notes.push(format!(
+                    "service {name} gets Compose's life cycle: a stop lasts, and a failed health check does not restart it"
+                ));
             }
+        }
+    }
+
+    /// Names the services that a crash ends from this plan on, although their files do not say so.
+    pub(super) fn note_missing_restarts(&mut self, wanted: &Wanted, observed: &Observed) {
+        let is_never_restarted =
+            |spec: &ServiceSpec| spec.task.restart.as_ref().is_some_and(|own| own.condition == RestartCondition::None);
+        let written = self.steps.iter().filter_map(|step| match step {
+            Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => Some((name, spec)),
+            _ => None,
+        });
+        let is_new = |name: &String| !observed.services.get(name).is_some_and(|seen| is_never_restarted(&seen.spec));
+        let ended =
+            written.filter(|(name, spec)| has_default(name, wanted) && is_never_restarted(spec) && is_new(name));
+        let names = Vec::from_iter(ended.map(|(name, _)| name.clone()));
+        if !names.is_empty() {
+            self.notes.push(format!(
+                "without a `restart` key, a crash ends {} until the next apply; `restart: unless-stopped` keeps a service running",
+                listed(&names, "and")
+            ));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::directives::LifeCycle;
 use super::{Fields, Observed, Plan, Step, Wanted, origin_key};
 
 /// The content of the next revision: the given files, and the remaining objects of earlier files.
@@ -17,7 +18,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
         ..wanted.resolved(&plan.names)
     };
     // A return to this revision must not change the life cycle that a service had in it.
-    whole.directives.life_cycles.retain(|name, _| plan.restarts_in_place(name, observed));
+    whole.directives.life_cycles.retain(|name, own| *own == LifeCycle::Swarm || plan.restarts_in_place(name, observed));
     let is_removed = |kind: &str, name: &str| {
         plan.steps.iter().any(|step| match step {
             Step::RemoveService { name: gone, .. } => kind == "service" && gone == name,

@@ -43,6 +43,9 @@ pub struct Order {
     pub files: Vec<String>,
     pub no_build: bool,
     pub flags: ApplyFlags,
+    /// Somebody has asked for this deployment.
+    #[serde(default)]
+    pub is_requested: bool,
     pub vault: Vault,
     /// A commit with this [result](Deployment::result) is not applied.
     pub held: Option<Digest>,

@@ -212,6 +212,7 @@ impl Looker {
             files: follow.source.files.clone(),
             no_build: follow.source.no_build,
             flags: current.flags.clone().unwrap_or_default(),
+            is_requested: current.flags.is_some(),
             vault: Vault::of(&*state, stack).map_err(|error| Failure::new(Cause::Refused, error.to_string()))?,
             held: deployment::held(follow, super::replaced_by(&*state, stack, follow).is_some()),
         })
