@@ -52,12 +52,13 @@ pub fn router(backend: Backend, host: Host) -> Router {
         Local { engine: backend.engine.clone(), clock: backend.clock.clone(), stream_tasks: TaskTracker::new() };
     let version = host.version.clone();
     let buildkit = backend.engine.builder().map(BuildKit::new);
-    let app = App { started_at: (backend.clock)(), backend, local: local.clone(), host };
+    let app = App { started_at: (backend.clock)(), backend, local: local.clone(), host, compose: Default::default() };
     let proxied = routes::containers::container_routes()
         .merge(routes::exec::routes())
         .merge(routes::build::routes(buildkit.clone()))
         .with_state(local.clone())
         .layer(axum::middleware::from_fn_with_state(app.clone(), proxy::route))
+        .layer(axum::middleware::from_fn_with_state(app.clone(), one_host::refusals::guard))
         .layer(axum::middleware::from_fn_with_state(Deliveries::default(), delivery::check));
     let builds = buildkit.map(|buildkit| buildkit.routes()).unwrap_or_default();
     let routes = Router::new()

@@ -1,5 +1,8 @@
 //! Shows applied stacks to programs for one host: to Compose, and to services that mount the socket.
 
+mod commands;
+pub(crate) mod refusals;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +10,14 @@ use std::time::Duration;
 use axum::{Extension, Router};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::RemoteError;
+use skep_backend::state::ClusterState;
 use skep_docker_json::types::container::{ContainerSummary, Port};
 use skep_operations::applied;
 use skep_proto::labels::{STACK_LABEL, TASK_ID_LABEL};
 use skep_proto::model::compose::{ComposeService, NETWORK_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use skep_proto::model::service::{PortConfig, PublishMode};
-use skep_proto::model::{ContainerId, Labels, NodeId};
+use skep_proto::model::{ContainerId, Labels, NodeId, Service};
+use skep_proto::percent;
 
 use crate::HttpEngines;
 use crate::error::ApiError;
@@ -22,6 +27,7 @@ use crate::state::{App, Local};
 /// Nodes that are asked at the same time.
 const PARALLEL: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(10);
+const COMPOSE_LABELS: &str = "com.docker.compose.";
 
 /// Marks the requests of [`as_one_host`].
 #[derive(Clone, Copy)]
@@ -38,6 +44,7 @@ pub(crate) struct Scope {
     pub project: Option<String>,
     /// By its name in the file; `None` for all.
     service: Option<String>,
+    filters: Filters,
 }
 
 impl Scope {
@@ -49,7 +56,7 @@ impl Scope {
             .get("label")
             .into_iter()
             .find_map(|label| Some(label.strip_prefix(SERVICE_LABEL)?.strip_prefix('=')?.to_owned()));
-        (socket.is_some() || asked.is_some()).then_some(Self { project, service })
+        (socket.is_some() || asked.is_some()).then_some(Self { project, service, filters: filters.clone() })
     }
 
     /// Adds what other nodes answer to `query`, and gives all of them Compose's names and their published ports. A node that
@@ -86,13 +93,72 @@ impl Scope {
         list.extend(of_nodes(app, nodes, query).await?.into_iter().filter(|one| current.contains_key(&one.id)));
         for one in list.iter_mut() {
             let Some((name, service)) = current.get(&one.id) else { continue };
-            one.names = vec![format!("/{name}")];
-            one.ports
-                .extend(service.endpoint.ports.iter().filter(|port| port.mode == PublishMode::Ingress).map(show_port));
+            show_as(one, name, service);
         }
+        list.extend(self.with_swarm_life_cycle(app, &*state, query).await?);
         list.sort_by_key(|one| std::cmp::Reverse(one.created));
         Ok(())
     }
+
+    /// The project's containers that lack Compose's labels. They get them here, so the nodes cannot filter by them.
+    async fn with_swarm_life_cycle(
+        &self,
+        app: &App,
+        state: &dyn ClusterState,
+        query: &str,
+    ) -> Result<Vec<ContainerSummary>, ApiError> {
+        let Some(project) = &self.project else { return Ok(Vec::new()) };
+        let (of_compose, mut labels): (BTreeSet<_>, BTreeSet<_>) =
+            self.filters.get("label").into_iter().partition(|label| label.starts_with(COMPOSE_LABELS));
+        let (services, mut current, mut nodes) =
+            (skep_stack::with_swarm_life_cycle(state, project), BTreeMap::new(), BTreeSet::new());
+        for (service, own) in
+            services.iter().filter_map(|one| Some((one, ComposeService::of_any_life_cycle(&one.spec)?)))
+        {
+            for task in applied::tasks(state, service) {
+                let added = own.labels(task.slot);
+                if of_compose.iter().all(|wanted| has_label(&added, wanted)) {
+                    nodes.extend(task.node);
+                    current.insert(
+                        ContainerId::of_task(task.id, 0).to_string(),
+                        (own.container_name(task.slot), added, service),
+                    );
+                }
+            }
+        }
+        labels.insert(TASK_ID_LABEL.to_owned());
+        let mut filters = BTreeMap::from_iter(self.filters.pairs());
+        filters.insert("label", labels.into_iter().collect());
+        let filters = format!("filters={}", percent::encode(&serde_json::json!(filters).to_string()));
+        let others = query.split('&').filter(|part| !part.starts_with("filters="));
+        let found = of_nodes(app, nodes, &Vec::from_iter(others.chain([&*filters])).join("&")).await?;
+        let show = |mut one: ContainerSummary| {
+            let (name, added, service) = current.remove(&one.id)?;
+            one.labels.extend(added);
+            show_as(&mut one, &name, service);
+            Some(one)
+        };
+        Ok(found.into_iter().filter_map(show).collect())
+    }
+}
+
+/// `wanted` is `KEY` or `KEY=VALUE`.
+fn has_label(labels: &Labels, wanted: &str) -> bool {
+    match wanted.split_once('=') {
+        Some((key, value)) => labels.get(key).is_some_and(|own| own == value),
+        None => labels.contains_key(wanted),
+    }
+}
+
+fn show_as(container: &mut ContainerSummary, name: &str, service: &Service) {
+    container.names = vec![format!("/{name}")];
+    container
+        .ports
+        .extend(service.endpoint.ports.iter().filter(|port| port.mode == PublishMode::Ingress).map(show_port));
+}
+
+fn is_applied(state: &dyn ClusterState, project: &str) -> bool {
+    !applied::services(state, Some(project)).is_empty() || !skep_stack::with_swarm_life_cycle(state, project).is_empty()
 }
 
 async fn of_nodes(app: &App, nodes: BTreeSet<NodeId>, query: &str) -> Result<Vec<ContainerSummary>, RemoteError> {
@@ -122,7 +188,7 @@ pub(crate) fn applied_project(labels: &Labels) -> Option<&String> {
 pub(crate) async fn check_creation(app: &App, labels: &Labels) -> Result<(), ApiError> {
     let Some(project) = labels.get(PROJECT_LABEL) else { return Ok(()) };
     let is_applied = match app.control() {
-        Ok(control) => !applied::services(&*control.state(), Some(project)).is_empty(),
+        Ok(control) => is_applied(&*control.state(), project),
         Err(_) => app
             .engine()
             .containers(false)
@@ -131,23 +197,17 @@ pub(crate) async fn check_creation(app: &App, labels: &Labels) -> Result<(), Api
             .any(|one| applied_project(&one.process.labels) == Some(project)),
     };
     if is_applied {
-        return Err(ApiError::forbidden(format!(
-            "the project {project} is a stack of the cluster: use `skep apply` in place of `docker compose up`, and \
-             `skep service run` in place of `docker compose run`"
-        )));
+        return Err(ApiError::forbidden(refusals::of_creation(project)));
     }
     Ok(())
 }
 
-/// Refuses `docker compose down` and `rm`: the cluster would replace the container.
+/// Refuses `docker compose down` and `rm` on a worker: the cluster would replace the container.
 pub(crate) async fn check_removal(local: &Local, container: &str, headers: &http::HeaderMap) -> Result<(), ApiError> {
     if is_compose(headers)
         && let Some(project) = applied_project(&local.engine.container(container).await?.process.labels)
     {
-        return Err(ApiError::forbidden(format!(
-            "the project {project} is a stack of the cluster: remove it with `skep stack rm {project}`, or start what \
-             was stopped with `docker compose start`"
-        )));
+        return Err(ApiError::forbidden(refusals::of_removal(project)));
     }
     Ok(())
 }
@@ -157,7 +217,7 @@ pub(crate) fn label_network(app: &App, name: &str, labels: &mut Labels, headers:
     if is_compose(headers)
         && let Some(stack) = labels.get(STACK_LABEL).cloned()
         && let Some(key) = name.strip_prefix(&format!("{stack}_"))
-        && app.control().is_ok_and(|control| !applied::services(&*control.state(), Some(&stack)).is_empty())
+        && app.control().is_ok_and(|control| is_applied(&*control.state(), &stack))
     {
         labels.extend([(PROJECT_LABEL.to_owned(), stack), (NETWORK_LABEL.to_owned(), key.to_owned())]);
     }

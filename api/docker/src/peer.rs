@@ -1,5 +1,6 @@
-//! Who sent a request, for the events of the cluster.
+//! Who sent a request.
 
+use std::io::Read;
 use std::sync::Arc;
 
 use http::HeaderMap;
@@ -9,6 +10,8 @@ use tokio::net::{TcpStream, UnixStream};
 const USER_HEADER: &str = "skep-user";
 /// Longest name in characters.
 const MAX_NAME: usize = 64;
+/// Bytes that are read of a command line.
+const MAX_COMMAND_LINE: u64 = 64 << 10;
 
 /// The client of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,28 +20,41 @@ pub struct Peer {
     name: Arc<str>,
     /// Root may name another user.
     is_root: bool,
+    /// Of a client on this host.
+    pid: Option<i32>,
 }
 
 impl Peer {
     /// `None` when the client has left.
     pub fn unix(stream: &UnixStream) -> Option<Self> {
-        let user = stream.peer_cred().ok()?.uid();
+        let credentials = stream.peer_cred().ok()?;
+        let (user, pid) = (credentials.uid(), credentials.pid());
         if user == 0 {
-            return Some(Self { name: "root".into(), is_root: true });
+            return Some(Self { name: "root".into(), is_root: true, pid });
         }
         let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
         let name = user_name(&users, user).map_or_else(|| format!("user {user}"), str::to_owned);
-        Some(Self { name: name.into(), is_root: false })
+        Some(Self { name: name.into(), is_root: false, pid })
     }
 
     /// `None` when the client has left.
     pub fn tcp(stream: &TcpStream) -> Option<Self> {
         let address = stream.peer_addr().ok()?.ip().to_canonical();
-        Some(Self { name: address.to_string().into(), is_root: false })
+        Some(Self { name: address.to_string().into(), is_root: false, pid: None })
     }
 
     pub fn token(name: &str) -> Self {
-        Self { name: name.into(), is_root: false }
+        Self { name: name.into(), is_root: false, pid: None }
+    }
+
+    /// The start of the client's command line; empty where the daemon cannot see its process.
+    pub fn arguments(&self) -> Vec<String> {
+        let file = self.pid.and_then(|pid| std::fs::File::open(format!("/proc/{pid}/cmdline")).ok());
+        let mut line = Vec::new();
+        if file.is_none_or(|file| file.take(MAX_COMMAND_LINE).read_to_end(&mut line).is_err()) {
+            return Vec::new();
+        }
+        line.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
     }
 
     /// The author of changes that a request with these headers makes.
@@ -69,7 +85,7 @@ mod tests {
     #[test]
     fn only_root_speaks_for_other_users() {
         let headers = HeaderMap::from_iter([(USER_HEADER.parse().unwrap(), HeaderValue::from_static("alice"))]);
-        let peer = |is_root| Peer { name: "bob".into(), is_root };
+        let peer = |is_root| Peer { name: "bob".into(), is_root, pid: None };
         assert_eq!((&*peer(true).author(&headers), &*peer(false).author(&headers)), ("alice", "bob"));
         assert_eq!(&*peer(true).author(&HeaderMap::new()), "bob");
     }

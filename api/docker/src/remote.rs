@@ -77,6 +77,12 @@ impl HttpEngines {
         read(self.call(node, Request::get(format!("/skep/containers/node?{query}")), None).await?).await
     }
 
+    /// Waits for a stop that may still be in progress, and starts the container again.
+    pub(crate) async fn start_after_stop(&self, node: NodeId, container: ContainerId) -> Result<(), RemoteError> {
+        self.send(node, Request::post(format!("/containers/{container}/stop")), None).await?;
+        self.call(node, Request::post(format!("/containers/{container}/start")), None).await.map(drop)
+    }
+
     async fn send(&self, node: NodeId, request: Builder, json: Option<String>) -> Result<Response, RemoteError> {
         let request = match json {
             Some(json) => request.header(CONTENT_TYPE, "application/json").body(json.into()),

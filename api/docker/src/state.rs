@@ -11,6 +11,7 @@ use skep_proto::model::{Clock, ContainerId, NodeId};
 use tokio_util::task::TaskTracker;
 
 use crate::error::ApiError;
+use crate::one_host::refusals::Commands;
 use crate::peer::Peer;
 
 /// Version of this daemon, and its source of container ids.
@@ -41,6 +42,7 @@ pub(crate) struct App {
     pub backend: Backend,
     pub local: Local,
     pub host: Host,
+    pub compose: Commands,
     pub started_at: skep_proto::model::Timestamp,
 }
 

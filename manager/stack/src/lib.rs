@@ -15,6 +15,7 @@ pub mod files;
 pub mod follow;
 pub mod inventory;
 mod kept_images;
+mod life_cycles;
 mod limit;
 mod messages;
 mod networks;
@@ -46,6 +47,7 @@ use skep_backend::ControlError;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
 
+pub use life_cycles::with_swarm_life_cycle;
 pub use limit::StackLimit;
 pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
 pub use planner::Applies;

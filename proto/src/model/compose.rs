@@ -8,7 +8,7 @@ pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 pub const NETWORK_LABEL: &str = "com.docker.compose.network";
 
-/// A service with Compose's life cycle. Compose could neither stop nor start the tasks of any other.
+/// A service as Compose knows it. Only containers with Compose's life cycle have its labels and names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ComposeService<'a> {
     pub project: &'a str,
@@ -24,7 +24,16 @@ impl<'a> ComposeService<'a> {
 
     /// `name` and `labels` are the service's.
     pub fn of_task(name: &'a str, labels: &'a Labels, task: &'a TaskSpec) -> Option<Self> {
-        if !task.restarts_in_place || labels.contains_key(RUN_OF_LABEL) {
+        if task.restarts_in_place { Self::named(name, labels, task) } else { None }
+    }
+
+    /// How a manager shows a service with Swarm's life cycle to Compose.
+    pub fn of_any_life_cycle(spec: &'a ServiceSpec) -> Option<Self> {
+        Self::named(&spec.annotations.name, &spec.annotations.labels, &spec.task)
+    }
+
+    fn named(name: &'a str, labels: &'a Labels, task: &'a TaskSpec) -> Option<Self> {
+        if labels.contains_key(RUN_OF_LABEL) {
             return None;
         }
         let project = labels.get(STACK_LABEL)?;

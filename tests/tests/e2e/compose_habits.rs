@@ -103,12 +103,43 @@ fn compose_and_a_mounted_socket_see_the_containers_of_all_nodes() {
     assert_eq!(skep("service exec db cat /kept"), COMPOSE);
     skep("system prune --force --volumes");
     assert!(skep("system df --format {{.Type}}={{.Active}}").contains("Containers=1"));
-    for (line, advice) in
-        [("up -d", "skep apply"), ("run --rm db true", "skep service run"), ("down", "skep stack rm shop")]
-    {
-        let refusal = compose(line).unwrap_err();
+    refused_commands_leave_the_stack_running(&lab, dir.path());
+    compose_sees_a_stack_with_the_life_cycle_of_swarm(&lab, dir.path());
+}
+
+fn refused_commands_leave_the_stack_running(lab: &Lab, dir: &Path) {
+    let runs = || lab.docker("m1", "inspect -f {{.State.Status}},{{.State.StartedAt}} shop-db-1 shop-proxy-1").unwrap();
+    let before = runs();
+    fs::write(dir.join("renamed.yml"), COMPOSE.replace("  db:", "  renamed:")).unwrap();
+    for (line, advice) in [
+        ("up -d", "skep apply"),
+        ("run --rm db true", "skep service run"),
+        ("down", "skep stack rm shop"),
+        ("-f renamed.yml up -d --remove-orphans", "skep apply"),
+    ] {
+        let refusal = compose(lab, dir, line).unwrap_err();
         assert!(refusal.contains(advice), "{line}: {refusal}");
     }
+    assert_eq!(runs(), before);
+
+    // As for a Compose on another host, the daemon does not find this in a command line.
+    fs::write(dir.join("orphans.env"), "COMPOSE_REMOVE_ORPHANS=true").unwrap();
+    compose(lab, dir, "--env-file orphans.env -f renamed.yml up -d").unwrap_err();
+    eventually("the stopped container runs again", || {
+        let now = runs();
+        ensure!(now != before && now.matches("running,").count() == 2, "{now}");
+        Ok(())
+    });
+}
+
+fn compose_sees_a_stack_with_the_life_cycle_of_swarm(lab: &Lab, dir: &Path) {
+    let file = "name: old\nx-life-cycle: swarm\nservices: {web: {image: 'busybox:test', command: sleep 9999, stop_signal: SIGKILL}}";
+    fs::write(dir.join("old.yml"), file).unwrap();
+    run_in(dir, &mut lab.skep_command("m1", "apply -f old.yml --wait=ready")).unwrap();
+    let compose = |line: &str| compose(lab, dir, &format!("-f old.yml {line}"));
+    assert!(compose("stop").unwrap_err().contains("skep service scale old_web=0"));
+    assert_eq!(compose("ps --format {{.Name}}={{.State}}").unwrap(), "old-web-1=running\n");
+    assert_eq!(compose("exec -T web echo inside").unwrap(), "inside\n");
 }
 
 fn edit_and_reset_a_folder(lab: &Lab, dir: &Path) {

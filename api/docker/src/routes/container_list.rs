@@ -19,7 +19,8 @@ use skep_proto::model::service::Protocol;
 use super::ancestors::descendants;
 use crate::error::ApiError;
 use crate::extract::{ApiVersion, Filters, Flag, Query};
-use crate::one_host::{OneHost, Scope};
+use crate::one_host::{OneHost, Scope, refusals};
+use crate::peer::Peer;
 use crate::state::{App, Local};
 
 #[derive(Deserialize)]
@@ -58,10 +59,14 @@ pub(crate) async fn list(
     State(app): State<App>,
     version: ApiVersion,
     socket: Option<Extension<OneHost>>,
+    (headers, peer): (http::HeaderMap, Option<Extension<Peer>>),
     RawQuery(text): RawQuery,
     Query(query): Query<ListQuery>,
 ) -> Result<axum::Json<Vec<json::ContainerSummary>>, ApiError> {
     let (scope, limit, has_bounds) = (Scope::of(socket, &query.filters), query.limit(), query.has_bounds());
+    if let Some(project) = scope.as_ref().and_then(|scope| scope.project.as_ref()) {
+        refusals::begin_command(&app, project, &headers, peer.as_deref())?;
+    }
     let mut shown = on_node(State(app.local.clone()), version, Query(query)).await?;
     if let (Some(scope), false) = (scope, has_bounds) {
         scope.complete(&app, &text.unwrap_or_default(), &mut shown).await?;

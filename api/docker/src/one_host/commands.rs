@@ -1,0 +1,73 @@
+//! Recognises the commands of Compose that stop containers in order to remove them. Pure.
+
+/// The options of `docker` and of Compose that come before the command and take the next word as their value.
+#[rustfmt::skip]
+const WITH_VALUE: [&str; 20] = [
+    "--ansi", "--config", "--context", "--env-file", "--file", "--host", "--log-level", "--parallel", "--profile",
+    "--progress", "--project-directory", "--project-name", "--tlscacert", "--tlscert", "--tlskey", "-H", "-c", "-f",
+    "-l", "-p",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Removal {
+    /// `down`, and `rm --stop`.
+    OfServices,
+    /// `up`, `create` and `run` with `--remove-orphans`.
+    OfOrphans,
+}
+
+/// `arguments` are those of Compose's process, with the program.
+pub fn removal(arguments: &[String]) -> Option<Removal> {
+    if arguments.iter().any(|word| word == "--dry-run") {
+        return None;
+    }
+    let mut words = arguments.iter().skip(1).map(String::as_str);
+    let command = loop {
+        match words.next()? {
+            option if WITH_VALUE.contains(&option) => drop(words.next()),
+            word if word == "compose" || word.starts_with('-') => {}
+            command => break command,
+        }
+    };
+    let stops =
+        |word: &str| word == "--stop" || (word.starts_with('-') && !word.starts_with("--") && word.contains('s'));
+    match command {
+        "down" => Some(Removal::OfServices),
+        "rm" if words.any(stops) => Some(Removal::OfServices),
+        "up" | "create" | "run" if words.any(|word| word == "--remove-orphans") => Some(Removal::OfOrphans),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn the_command_comes_after_the_options_and_their_values() {
+        for (line, expected) in [
+            ("docker-compose down -v", Some(Removal::OfServices)),
+            ("docker-compose -H unix:///s compose -f a.yml --profile=x down", Some(Removal::OfServices)),
+            ("docker-compose rm -fsv web", Some(Removal::OfServices)),
+            ("docker-compose up -d --remove-orphans", Some(Removal::OfOrphans)),
+            ("docker-compose -p down stop", None),
+            ("docker-compose stop down", None),
+            ("docker-compose exec web ip link set eth0 down", None),
+            ("docker-compose rm --force", None),
+            ("docker-compose up --no-recreate", None),
+            ("docker-compose down --dry-run", None),
+            ("docker-compose -f", None),
+        ] {
+            assert_eq!(removal(&Vec::from_iter(line.split(' ').map(str::to_owned))), expected, "{line}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_arguments_panic(arguments in prop::collection::vec("-f|-|rm|up|compose|.{0,4}", 0..6)) {
+            let _ = removal(&arguments);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! A command of Compose that a manager refuses leaves the stack running.
+//!
+//! Until its first removal, `docker compose down` sends the same requests as `docker compose stop`. So a manager reads
+//! the command line of a Compose on its own host, and refuses at once. For a Compose on another host, it remembers what
+//! the command has stopped, and starts that again when it refuses. Each command begins with a list of the containers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use axum::extract::{Request, State};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use http::{HeaderMap, Method, StatusCode};
+use skep_backend::state::ClusterState;
+use skep_operations::applied;
+use skep_proto::labels::{OBJECT_LABEL, STACK_LABEL};
+use skep_proto::model::action::Action;
+use skep_proto::model::{ContainerId, NodeId, Service, Task};
+
+use super::commands::{self, Removal};
+use super::{is_applied, is_compose};
+use crate::HttpEngines;
+use crate::error::ApiError;
+use crate::peer::Peer;
+use crate::state::App;
+
+/// The latest command of Compose for each project, once it has stopped something or was refused.
+#[derive(Clone, Default)]
+pub(crate) struct Commands(Arc<Mutex<BTreeMap<String, Command>>>);
+
+#[derive(Default)]
+struct Command {
+    /// In the order of their stops.
+    stopped: Vec<(NodeId, ContainerId)>,
+    /// Compose works on several services at once, so stops may still arrive after this.
+    refusal: Option<String>,
+    /// Held while containers are started again, so that no refusal ends the command before that.
+    restoring: Arc<tokio::sync::Mutex<()>>,
+}
+
+pub(super) fn of_creation(project: &str) -> String {
+    format!(
+        "the project {project} is a stack of the cluster: use `skep apply` in place of `docker compose up`, and \
+         `skep service run` in place of `docker compose run`"
+    )
+}
+
+pub(super) fn of_removal(project: &str) -> String {
+    format!(
+        "the project {project} is a stack of the cluster: remove it with `skep stack rm {project}`, or stop it with \
+         `docker compose stop`"
+    )
+}
+
+fn of_stop(service: &str) -> String {
+    format!(
+        "{service} has Swarm's life cycle, so the cluster would replace a stopped container: stop it with `skep service \
+         scale {service}=0`, or apply its file with `x-life-cycle: compose`"
+    )
+}
+
+/// Called for each list of a project's containers.
+pub(crate) fn begin_command(
+    app: &App,
+    project: &str,
+    headers: &HeaderMap,
+    peer: Option<&Peer>,
+) -> Result<(), ApiError> {
+    let (true, Ok(control)) = (is_compose(headers), app.control()) else { return Ok(()) };
+    app.compose.all().remove(project);
+    match peer.and_then(|peer| commands::removal(&peer.arguments())) {
+        Some(_) if !is_applied(&*control.state(), project) => Ok(()),
+        Some(Removal::OfServices) => Err(ApiError::forbidden(of_removal(project))),
+        Some(Removal::OfOrphans) => Err(ApiError::forbidden(of_creation(project))),
+        None => Ok(()),
+    }
+}
+
+/// Sees Compose's requests about the containers of stacks, before they go to their nodes.
+pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
+    let path = request.uri().path().strip_prefix("/containers/").unwrap_or_default();
+    let (id, verb) = path.split_once('/').unwrap_or((path, ""));
+    let is_removal = request.method() == Method::DELETE;
+    let found = match app.control() {
+        Ok(control)
+            if is_compose(request.headers()) && (is_removal || ["start", "stop", "restart"].contains(&verb)) =>
+        {
+            find(&*control.state(), id)
+        }
+        Ok(_) | Err(_) => None,
+    };
+    let Some((project, service, task)) = found else { return next.run(request).await };
+    let has_ended = task.status.state.is_terminal();
+    let answer = match (verb, service.spec.task.restarts_in_place) {
+        _ if is_removal => Some(refuse(&app, &project, of_removal(&project)).await),
+        ("stop", _) if has_ended || task.is_stopped() => None,
+        ("stop", true) => match app.compose.note_stop(&project, &task) {
+            Ok(()) => None,
+            Err(refusal) => Some(refuse(&app, &project, refusal).await),
+        },
+        ("stop", false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
+        ("start", false) if !has_ended => None,
+        // With Swarm's life cycle, a container runs only once.
+        (_, false) => Some(match app.backend.perform(&Action::Restart { service: service.id.to_string() }).await {
+            Ok(_) => StatusCode::NO_CONTENT.into_response(),
+            Err(error) => ApiError::from(error).into_response(),
+        }),
+        (_, true) => None,
+    };
+    match answer {
+        Some(answer) => answer,
+        None => next.run(request).await,
+    }
+}
+
+/// The stack, the service and the task of a container.
+fn find(state: &dyn ClusterState, container: &str) -> Option<(String, Arc<Service>, Task)> {
+    state.services().into_iter().find_map(|service| {
+        let labels = &service.spec.annotations.labels;
+        if labels.contains_key(OBJECT_LABEL) {
+            return None;
+        }
+        let stack = labels.get(STACK_LABEL)?.clone();
+        let mut tasks = applied::tasks(state, &service).into_iter();
+        let task = tasks.find(|task| ContainerId::of_task(task.id, 0).to_string() == container)?;
+        Some((stack, service, task))
+    })
+}
+
+/// Starts what the command has stopped, dependencies first. That continues if the client leaves.
+async fn refuse(app: &App, project: &str, refusal: String) -> Response {
+    let (stopped, restoring) = {
+        let mut all = app.compose.all();
+        let command = all.entry(project.to_owned()).or_default();
+        command.refusal = Some(refusal.clone());
+        (std::mem::take(&mut command.stopped), Arc::clone(&command.restoring))
+    };
+    let engines = HttpEngines::new(Arc::new(Arc::clone(&app.backend.swarm)));
+    let restore = async move {
+        let (_alone, mut failures) = (restoring.lock().await, String::new());
+        for (node, container) in stopped.into_iter().rev() {
+            if let Err(error) = engines.start_after_stop(node, container).await {
+                failures = format!("; a container stays stopped ({error}): run `docker compose start`");
+            }
+        }
+        failures
+    };
+    let failures = skep_io::task::spawn(app.local.stream_tasks.track_future(restore)).await.unwrap_or_default();
+    ApiError::forbidden(refusal + &failures).into_response()
+}
+
+impl Commands {
+    /// # Errors
+    /// The refusal, if the command has had one.
+    fn note_stop(&self, project: &str, task: &Task) -> Result<(), String> {
+        let mut all = self.all();
+        let command = all.entry(project.to_owned()).or_default();
+        command.refusal.clone().map_or(Ok(()), Err)?;
+        let stop = task.node.map(|node| (node, ContainerId::of_task(task.id, 0)));
+        command.stopped.extend(stop.filter(|stop| !command.stopped.contains(stop)));
+        Ok(())
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Command>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

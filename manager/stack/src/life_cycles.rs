@@ -1,0 +1,32 @@
+//! The services of Compose files that have kept Swarm's life cycle. Their specs do not say where they come from.
+
+use std::sync::Arc;
+
+use skep_backend::state::ClusterState;
+use skep_proto::labels::OBJECT_LABEL;
+use skep_proto::model::service::UpdateConfig;
+use skep_proto::model::{Service, ServiceSpec};
+
+use crate::observe::is_of;
+use crate::revisions::History;
+
+/// The services of an applied Compose file that Compose's commands see, although their containers lack its labels.
+pub fn with_swarm_life_cycle(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
+    let mut services = state.services();
+    services
+        .retain(|one| is_of(&one.spec.annotations, stack) && !one.spec.annotations.labels.contains_key(OBJECT_LABEL));
+    let has_compose_life_cycle = services.iter().any(|one| one.spec.task.restarts_in_place);
+    // `stack deploy` adds neither of these.
+    let is_of_apply =
+        |spec: &ServiceSpec| spec.storage.is_some() || spec.update.as_ref().is_some_and(UpdateConfig::is_of_apply);
+    let is_applied = has_compose_life_cycle || services.iter().any(|one| is_of_apply(&one.spec));
+    services.retain(|one| is_applied && !one.spec.task.restarts_in_place && !one.spec.mode.is_job());
+    if services.is_empty() {
+        return services;
+    }
+    let history = History::of(state, stack).unwrap_or_default();
+    let of_files = |service: &Service| history.last_wanted()?.services.get(&service.spec.annotations.name);
+    // Beside services that it can stop, `docker compose stop` passes over one with a `deploy.restart_policy`.
+    services.retain(|one| of_files(one).is_some_and(|spec| !has_compose_life_cycle || spec.task.restart.is_none()));
+    services
+}
