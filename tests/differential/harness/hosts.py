@@ -17,9 +17,10 @@ class HostFailed(Exception):
     pass
 
 
-def run(engine: str, options: Iterable[str], module: list[str], given: str = "") -> str:
-    """What the module prints. `module` is its name and arguments, and `given` its standard input."""
-    env = {name: os.environ[name] for name in PASSED if name in os.environ}
+def run(engine: str, options: Iterable[str], module: list[str], given: str = "", **own: str) -> str:
+    """What the module prints. `module` is its name and arguments, and `given` its standard input. `own` overrides the
+    caller's environment."""
+    env = {name: os.environ[name] for name in PASSED if name in os.environ} | own
     env.update(LC_ALL="C", TZ="UTC", PYTHONPATH=str(HOME / "harness"), AWS_EC2_METADATA_DISABLED="true")
     with tempfile.TemporaryDirectory(prefix="skep-diff-", dir=os.environ.get("TMPDIR", "/var/tmp")) as work:
         env.update(HOME=work, FILES=str(HOME / "files"), OPTIONS=" ".join(options))

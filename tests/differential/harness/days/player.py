@@ -36,7 +36,7 @@ class Player:
                 raise RuntimeError(f"Docker fails the last step of {'; '.join(day[: at + 1])}\n{outcome}\n{view}")
             yield view | _result(step, outcome)
 
-    def check(self, day: Day, docker: list[View], meet: Callable[[], Outcome]) -> Iterator[Difference]:
+    def check(self, day: Day, answers: list[View], meet: Callable[[], Outcome]) -> Iterator[Difference]:
         """Yields the first differences of each kind. `meet` takes a step on the nodes, together with the other days."""
         for at, step in self._steps(day):
             before = self._state()
@@ -54,7 +54,7 @@ class Player:
             if outcome.code and (row := of_failure(step, self.project, outcome.errors)):
                 yield Difference(at, row, str(outcome))
                 return
-            found = self._compare(at, step, docker[at], outcome)
+            found = self._compare(at, step, answers[at], outcome)
             yield from found
             faults = {difference.verdict for difference in found if difference.is_fault()}
             if faults - OPTIONAL:
@@ -71,9 +71,12 @@ class Player:
             assert project, "days have possible steps only"
             self.earlier, self.project = self.project, project
             yield at, step
-            self.running = processes.find(self.slot)
+            self.running = self._to_mark()
             for process in self.running:
                 mark(process, at + 1)
+
+    def _to_mark(self) -> list[processes.Process]:
+        return processes.find(self.slot)
 
     def _compare(self, at: int, step: str, docker: View, outcome: Outcome) -> list[Difference]:
         result, flagged = _result(step, outcome), set(of_flags(outcome.command, self.project))

@@ -25,6 +25,10 @@ class Process:
     def root(self) -> Path:
         return Path(f"/proc/{self.pid}/root")
 
+    def is_serving(self) -> bool:
+        # Unlike `Path.exists`, this does not raise if the process has ended.
+        return not os.path.exists(self.root / "dev/sick") and os.path.exists(self.root / "dev/ready")
+
     def mounts(self) -> list[Path]:
         return sorted(self.root.glob("mnt/*"))
 

@@ -9,6 +9,8 @@ NAMED_ROLES = ROLES[:2]
 VOLUMES = ["rows", "media"]
 ANONYMOUS = "anonymous"
 CONF = "./conf"
+# In place of a source, for a service without mounts.
+NOTHING = "nothing"
 SOURCES = [*VOLUMES, "./data", "./data/db", "./uploads", CONF, ANONYMOUS]
 HOST_PATHS = ["/srv", "/srv/a", "/srv/b"]
 GUEST = "guest"
@@ -27,19 +29,29 @@ class Service:
     needs: str | None = None
 
     def has_check(self) -> bool:
-        return bool(self.traits & {"check", "slow-start"})
+        return bool(self.traits & {"check", "slow-start", "required"})
+
+    def has_storage(self) -> bool:
+        return any(source != CONF for source, _ in self.mounts.values())
 
 
 @dataclass
 class Files:
     services: dict[str, Service] = field(default_factory=dict)
     conf_version: int = 1
+    # The stand-in's FAULT, by role. It lasts for one step.
+    faults: dict[str, str] = field(default_factory=dict)
 
     def mounts(self) -> dict[str, dict[str, tuple[str, str]]]:
         return {role: service.mounts for role, service in self.services.items()}
 
     def sources(self) -> set[str]:
         return {source for service in self.services.values() for source, _ in service.mounts.values()}
+
+    def required_by(self, service: Service) -> Service | None:
+        """The dependency without which the service ends at its start."""
+        needed = self.services.get(service.needs or "")
+        return needed if needed and "required" in needed.traits else None
 
 
 @dataclass
@@ -53,6 +65,7 @@ class Project:
     # The only service of a second stack.
     guest: Service | None = None
     has_had_node_step: bool = False
+    is_upgraded: bool = False
 
     def service(self, role: str) -> Service | None:
         return self.guest if role == GUEST else self.files.services.get(role)
@@ -89,7 +102,8 @@ def guest_file(guest: Service, slot: Slot) -> Json:
 
 
 def _service(role: str, service: Service, files: Files, slot: Slot) -> Json:
-    seconds = ["12" if "slow-start" in service.traits else "0", "6" if "slow-stop" in service.traits else "1"]
+    is_slow = service.traits & {"slow-start", "required"}
+    seconds = ["12" if is_slow else "0", "6" if "slow-stop" in service.traits else "1"]
     own_srv = f"/srv/{slot.name}"
     mounts = [
         f"/mnt/{target}" if source == ANONYMOUS else f"{source.replace('/srv', own_srv)}:/mnt/{target}:{mode}"
@@ -107,11 +121,18 @@ def _service(role: str, service: Service, files: Files, slot: Slot) -> Json:
     if role in NAMED_ROLES:
         keys["container_name"] = slot.container_name(service)
     if service.has_check():
-        keys["healthcheck"] = {"test": ["CMD", "stand-in", "check"], "interval": "2s", "retries": 3}
+        start = {"start_period": "30s", "start_interval": "2s"} if "required" in service.traits else {}
+        keys["healthcheck"] = {"test": ["CMD", "stand-in", "check"], "interval": "2s", "retries": 3, **start}
     if "publish" in service.traits:
         keys["ports"] = [f"{slot.port(role)}:80"]
     if needed := files.services.get(service.needs or ""):
         # Compose gives up on a dependency whose start outlasts its check.
         is_gated = needed.has_check() and "slow-start" not in needed.traits
         keys["depends_on"] = {needed.name: {"condition": "service_healthy" if is_gated else "service_started"}}
+    environment = {"REQUIRED": required.name} if (required := files.required_by(service)) else {}
+    if role in files.faults:
+        environment["FAULT"] = files.faults[role]
+        keys["deploy"] = {"labels": {"skep.start-timeout": "20s"}}
+    if environment:
+        keys["environment"] = environment
     return keys

@@ -56,7 +56,7 @@ def of_flags(command: str, project: Project) -> Iterator[str]:
 
 
 def _with_storage(files: Files) -> set[str]:
-    return {role for role, own in files.services.items() if any(source != CONF for source, _ in own.mounts.values())}
+    return {role for role, own in files.services.items() if own.has_storage()}
 
 
 def _is_written(files: Files, path: str) -> bool:

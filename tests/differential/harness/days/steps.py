@@ -5,7 +5,7 @@ A step is a kind and its arguments, as words. An edit is applied at once, unless
 
 from copy import deepcopy
 
-from days.project import ANONYMOUS, CONF, GUEST, HOST_PATHS, NAMED_ROLES, ROLES, SOURCES, VOLUMES
+from days.project import ANONYMOUS, CONF, GUEST, HOST_PATHS, NAMED_ROLES, NOTHING, ROLES, SOURCES, VOLUMES
 from days.project import Files, Project, Service
 
 Day = tuple[str, ...]
@@ -53,14 +53,42 @@ KINDS: Kinds = {
     **{f"compose-{verb}": (1, []) for verb in ["ps", "up", "down"]},
 }
 
+UPGRADE = "upgrade-skep"
+# The steps of a day whose judge is an earlier release. None stops a service on purpose.
+UPGRADE_KINDS: Kinds = {
+    "add": (3, [ROLES, [*LASTING, "on-failure", "no", *["none"] * 4], [*SOURCES, *[NOTHING] * 5]]),
+    **{kind: (2, EDITS[kind][1]) for kind in ["remove", "rename", "mount", "unmount", "depend", "edit-file"]},
+    **{kind: (8, [ROLES]) for kind in ["upgrade", "check", "publish"]},
+    # As `depend`, but the dependency is slow to start, and its dependants end if they start without it.
+    "require": (12, [ROLES, ROLES]),
+    **{kind: (2, []) for kind in ["up", "rollback", "checkout"]},
+    "crash": (12, [ROLES]),
+    # The health check fails until the container is started again.
+    "hang": (24, [ROLES]),
+    # A new version of all services, of which one fails. The next apply has it mended.
+    "bad-release": (10, [ROLES, ["crashes", "never-ready"]]),
+    "reboot": (3, []),
+    "power-cut": (3, []),
+    UPGRADE: (1, []),
+}
+ALL_EDITS = {*EDITS, "require"}
+# These hit all days of a lab.
+SHARED_STEPS = {*NODE_STEPS, "power-cut", UPGRADE}
+
 
 def kind_of(step: str) -> str:
     return step.partition(" ")[0]
 
 
-def node_step(day: Day) -> str:
-    """A day has one at most."""
-    return next((step for step in day if step in NODE_STEPS), "")
+def shared_steps(day: Day) -> Day:
+    return tuple(step for step in day if step in SHARED_STEPS)
+
+
+def is_among(kinds: Kinds, step: str) -> bool:
+    kind, *arguments = step.split(" ")
+    if kind not in kinds or len(arguments) != len(kinds[kind][1]):
+        return False
+    return all(argument in choices for argument, choices in zip(arguments, kinds[kind][1]))
 
 
 def possible(day: Day) -> Day:
@@ -79,13 +107,12 @@ def possible(day: Day) -> Day:
 
 def after(before: Project, step: str) -> Project | None:
     """None if the step is impossible."""
-    kind, *arguments = words = step.split(" ")
-    if kind not in KINDS or len(arguments) != len(KINDS[kind][1]):
+    if not is_among(KINDS, step) and not is_among(UPGRADE_KINDS, step):
         return None
-    if any(argument not in choices for argument, choices in zip(arguments, KINDS[kind][1])):
-        return None
+    words, before = step.split(" "), deepcopy(before)
+    before.files.faults = {}
     project = deepcopy(before)
-    if kind not in EDITS:
+    if words[0] not in ALL_EDITS:
         is_possible = _act(project, words)
     else:
         _edit(project.files, words)
@@ -109,7 +136,8 @@ def _edit(files: Files, words: list[str]) -> None:
     services = files.services
     match words:
         case ["add", role, restart, source]:
-            services.setdefault(role, Service(role, restart, {TARGETS[0]: _mount(source, "rw")}))
+            mounts = {} if source == NOTHING else {TARGETS[0]: _mount(source, "rw")}
+            services.setdefault(role, Service(role, restart, mounts))
         case ["edit-file"] if CONF in files.sources():
             files.conf_version += 1
         case [_, role, *_] if role not in services:
@@ -124,8 +152,10 @@ def _edit(files: Files, words: list[str]) -> None:
             services[role].mounts[target] = _mount(source, mode)
         case ["unmount", role, target]:
             services[role].mounts.pop(target, None)
-        case ["depend", role, needed] if needed in services and ROLES.index(needed) < ROLES.index(role):
+        case ["depend" | "require" as kind, role, needed] if needed in services.keys() & ROLES[: ROLES.index(role)]:
             services[role].needs = needed
+            if kind == "require":
+                services[needed].traits.add("required")
         case ["check", role] if services[role].has_check():
             pass
         case [trait, role] if trait in TRAITS:
@@ -158,6 +188,20 @@ def _act(project: Project, words: list[str]) -> bool:
             project.guest = Service(GUEST, "always", {TARGETS[0]: (source, "rw")})
         case ["backup", volume]:
             return volume in project.files.sources()
+        case [kind] if kind == UPGRADE and not project.is_upgraded:
+            project.is_upgraded = True
+        case ["bad-release", role, fault] if role in services:
+            project.earlier, project.stopped = deepcopy(project.files), set()
+            project.files.faults = {role: fault}
+            for service in services.values():
+                service.version += 1
+            # A living writer is left running on purpose, where 0.5.0 put the earlier version back.
+            return fault == "crashes" or not services[role].has_storage()
+        case ["reboot" | "power-cut" as kind] if project.is_upgraded and not project.has_had_node_step:
+            project.has_had_node_step = True
+            # When nodes reboot in turn, placement decides whether a service starts before its dependency.
+            dependants = [service for service in services.values() if project.files.required_by(service)]
+            return kind == "power-cut" or all(service.restart not in ("no", "none") for service in dependants)
         case ["drain" | "reboot" as kind] if not project.has_had_node_step:
             project.has_had_node_step = True
             # Docker's host is not rebooted, so the same containers must run after a boot as before.
@@ -171,7 +215,7 @@ def _act(project: Project, words: list[str]) -> bool:
         case [kind, role] if role in services.keys() - project.stopped and kind not in ("start", "compose-start"):
             if kind in ("stop", "compose-stop") or (kind == "crash" and services[role].restart in ("no", "none")):
                 project.stopped.add(role)
-            return kind != "sicken" or services[role].has_check()
+            return kind not in ("sicken", "hang") or services[role].has_check()
         case _:
             return words == ["compose-ps"]
     return True

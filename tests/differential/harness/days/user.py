@@ -6,12 +6,13 @@ import re
 import signal
 import subprocess
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from days import processes
 from days.project import GUEST, Project, Slot, compose_file, guest_file
-from days.steps import EDITS
+from days.steps import ALL_EDITS
 
 NODES = ["w1", "w2", "m1"]
 COMPOSE_UP = "docker compose up --detach --remove-orphans"
@@ -60,7 +61,7 @@ class User:
         match kind:
             case "checkout":
                 return Outcome()
-            case _ if kind in EDITS:
+            case _ if kind in ALL_EDITS:
                 return self.run(up) if project.phase == "up" else Outcome()
             case "begin-with-compose" if self.is_skep:
                 on_node = Path(os.environ["SKEP_LAB"], "m1", name)
@@ -69,7 +70,7 @@ class User:
                 return self.run(f"cd {on_node} && {COMPOSE_UP}")
             case "rollback" if self.is_skep:
                 return self.run(f"$SKEP stack rollback {name} --timeout 2m")
-            case "up" | "begin-with-compose" | "rollback":
+            case "up" | "begin-with-compose" | "rollback" | "bad-release":
                 return self.run(up)
             case "second-stack":
                 return self.run(up, GUEST)
@@ -98,7 +99,7 @@ class User:
     def _act_on_service(self, kind: str, role: str, project: Project) -> Outcome:
         service = project.files.services[role]
         match kind:
-            case "crash" | "sicken":
+            case "crash" | "sicken" | "hang":
                 return self._harm(kind, role)
             case "stop" | "start" | "restart":
                 return self.run(f"docker {kind} {self.slot.container_name(service)}")
@@ -117,7 +118,12 @@ class User:
     def _harm(self, kind: str, role: str) -> Outcome:
         for process in processes.find(self.slot):
             if process.role == role and kind == "crash":
-                os.kill(process.pid, signal.SIGUSR1)
+                # The process of a failing release may end first.
+                with suppress(ProcessLookupError):
+                    os.kill(process.pid, signal.SIGUSR1)
+            elif process.role == role and kind == "hang":
+                with suppress(ProcessLookupError, FileNotFoundError):
+                    (process.root / "dev/sick").touch()
             elif process.role == role:
                 (process.root / "dev/sick").touch()
                 time.sleep(SICK_SECONDS)
@@ -132,7 +138,10 @@ class User:
 
 
 def disturb_nodes(kind: str) -> Outcome:
-    """Drains or reboots each node in turn, so that it does not matter where a service runs."""
+    """Hits each node, so that it does not matter where a service runs: in turn, or in a power cut all at once."""
+    if kind == "power-cut":
+        cut = f"for node in {' '.join(NODES)}; do $SKEP lab power-off $node || exit; done"
+        return shell(f"{cut}; $SKEP lab start", Path.cwd())
     commands = {
         # Services with a path of the node stay, and then the drain fails.
         "drain": "timeout 90 $SKEP node drain $node --wait; $SKEP node activate $node",

@@ -24,7 +24,7 @@ REFUSED = "refused"
 class Difference:
     # An index into the day.
     step: int
-    # A kind of observation, "two-writers", "lost-marker", "not-played", REFUSED or one of ROWS.
+    # A kind of observation, "two-writers", "lost-marker", "not-serving", "not-played", REFUSED or one of ROWS.
     verdict: str
     text: str
 
