@@ -31,6 +31,8 @@ def events(step: str, earlier: Project, project: Project, before: list[Process],
         for target, (source, _) in old.services[role].mounts.items():
             if source == ANONYMOUS and target not in service.mounts:
                 yield f"removed-volumes {service.name}"
+        if step == f"crash {role}" and service.restart == "none" and "publish" in service.traits:
+            yield f"default-restarts {service.name}"
         may_have_ended = service.restart in ("no", "none")
         if role in earlier.stopped and (may_have_ended or kind_of(step) not in ("start", "compose-start")):
             yield f"ended-containers {service.name}"

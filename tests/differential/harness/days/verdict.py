@@ -13,7 +13,7 @@ ESSENTIAL = {"result", "running", "data", "writers"}
 OPTIONAL = {"restarts", "own-files", "names", "container-names", "own-address", "ports", "socket-list"}
 # The rows of the manual's table of differences.
 ROWS = {"moved-containers", "ended-containers", "sent-files", "published-ports", "anonymous-volumes"}
-ROWS |= {"removed-volumes", "compose-down", "unhealthy-updates", "worker-sockets"}
+ROWS |= {"removed-volumes", "compose-down", "unhealthy-updates", "worker-sockets", "default-restarts"}
 # The rows that no day can show.
 OTHER_ROWS = {"reboots", "unhealthy-replicas", "unchanged-services", "network-namespaces", "secrets-in-memory"}
 OTHER_ROWS |= {"file-modes"}
@@ -80,6 +80,8 @@ def _row(key: str, events: Set[str]) -> str | None:
             return "removed-volumes"
         case ["running", service] if {"drain", f"ended-containers {service}"} <= events:
             return "ended-containers"
+        case ["running", service] if f"default-restarts {service}" in events:
+            return "default-restarts"
         case ["socket-list", service] if f"worker-sockets {service}" in events:
             return "worker-sockets"
         case ["restarts" | "own-files", service]:
