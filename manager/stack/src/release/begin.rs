@@ -76,11 +76,19 @@ impl NewRelease {
         let is_concerned = |name: &String| {
             request.wanted.services.contains_key(name) || accepted.awaited.contains(name) || removed.contains(&name)
         };
+        let has_data = state
+            .services()
+            .iter()
+            .any(|one| observe::is_of(&one.spec.annotations, &plan.stack) && one.spec.task.holds_data());
         let open = StoredRelease::all(state, &plan.stack).into_iter().filter(|one| one.release.state.is_open());
         for other in open.filter(|one| one.release.services.keys().any(is_concerned)) {
             // A script may apply again as soon as it sees the tasks run.
             let is_serving = other.is_serving(state, now.after(STARTED));
             release.supersedes.insert(other.release.number, is_serving);
+            // What has never served is nothing to return to. But with data, a single service that has worked counts too.
+            let has_served = |name: &str| {
+                is_serving || (has_data && Member::of(state, name, now).is_some_and(|one| one.has_worked()))
+            };
             let remaining = other
                 .release
                 .services
@@ -88,17 +96,17 @@ impl NewRelease {
                 .filter(|(name, _)| !removed.contains(name) && state.service_named(name).is_some());
             for (name, part) in remaining {
                 let own = release.services.entry(name.clone()).or_insert_with(|| unwritten(name));
-                if !is_serving
+                if !has_served(name)
                     && matches!((*own, *part), (Part::Awaited | Part::Changed, Part::Created | Part::Changed))
                 {
                     *own = *part;
                 }
             }
-            // What has never served is nothing to return to.
-            if !is_serving {
-                replaced.retain(|_, one| other.release.services.get(&one.name) != Some(&Part::Created));
-                replaced.extend(Replaced::all(state, &other).into_iter().map(|(_, one)| (one.key(), one)));
-            }
+            replaced.retain(|_, one| {
+                has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created)
+            });
+            let inherited = Replaced::all(state, &other).into_iter().filter(|(_, one)| !has_served(&one.name));
+            replaced.extend(inherited.map(|(_, one)| (one.key(), one)));
         }
         let replaced = if release.can_undo { replaced.into_values().collect() } else { Vec::new() };
         release.one_offs = one_offs(&release, plan, &replaced, state);

@@ -76,7 +76,17 @@ impl Member {
         !self.is_ready() && (self.rollout.has_given_up || self.rollout.looping_at.is_some())
     }
 
-    pub fn is_stable(&self, now: Timestamp) -> bool {
+    /// Whether it may have changed its own data, and has not failed by itself.
+    pub fn may_have_written(&self) -> bool {
+        !self.keeps_ending() && (self.rollout.may_be_converting || (self.has_storage() && self.rollout.has_started))
+    }
+
+    /// Whether the spec of its last update has run, so that the one before may no longer fit the stack's data.
+    pub fn has_worked(&self) -> bool {
+        !self.is_rolled_back() && (self.is_ready() || self.may_have_written())
+    }
+
+    fn is_stable(&self, now: Timestamp) -> bool {
         let is_watched = matches!(self.update(), Some(UpdateState::Updating | UpdateState::RollbackStarted));
         let has_no_process = self.service.spec.mode.is_job() || self.rollout.wanted == 0;
         !is_watched && (has_no_process || now >= self.rollout.ready_at.after(STABLE))
@@ -111,7 +121,9 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
         of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
     }
     let members = others;
-    let unready = members.iter().filter(|member| !member.is_ready()).min_by_key(|member| member.dependencies().len());
+    let unready = members.iter().filter(|member| !member.is_ready());
+    // The others probably wait for that one.
+    let unready = unready.min_by_key(|member| (!member.rollout.may_be_converting, member.dependencies().len()));
     let Some(late) = unready.or_else(|| members.iter().find(|member| !member.is_stable(now))) else {
         return of_one_off.map_or(Verdict::Succeeded, |failure| Verdict::Failed(Box::new(failure)));
     };

@@ -195,6 +195,15 @@ fn a_newer_release_takes_over_and_returns_to_what_last_served() {
 }
 
 #[test]
+fn with_data_a_newer_release_returns_no_further_than_to_what_has_worked() {
+    let mut fake = cluster("api=x:1 db=db:1 web=x:1");
+    apply(&mut fake, "api=x:2 db=db:1 web=waits");
+    apply(&mut fake, "api=crashes db=db:1 web=x:3");
+    pass(&mut fake, 10);
+    assert_eq!(running(&fake), "api=x:2 db=db:1 web=x:3");
+}
+
+#[test]
 fn other_files_of_the_stack_are_released_beside_it() {
     let mut fake = cluster("web=x:1");
     apply(&mut fake, "web=waits");

@@ -102,7 +102,7 @@ fn written(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Vec
 fn has_failed(member: &Member, part: Part, culprit: &str) -> bool {
     let rollout = &member.rollout;
     if member.name() == culprit {
-        return member.keeps_ending() || !(rollout.may_be_converting || (member.has_storage() && rollout.has_started));
+        return !member.may_have_written();
     }
     // The crashes of any other may still end. Its own update rolls it back if they do not.
     let has_own_rollback = part == Part::Changed && member.service.spec.update.is_some();
