@@ -17,11 +17,12 @@ static FOLDER: Mutex<()> = Mutex::new(());
 type Check = fn(&Lab);
 
 /// Each cluster has all that the earlier ones have.
-const RELEASES: [(&str, Check); 4] = [
+const RELEASES: [(&str, Check); 5] = [
     ("0.1.0", has_what_docker_made),
     ("0.2.0", has_what_kubectl_made),
     ("0.3.0", has_routes_and_protected_volumes),
     ("0.4.0", has_sent_files_and_history),
+    ("0.5.0", has_an_undone_release_and_protection),
 ];
 
 #[test]
@@ -36,6 +37,12 @@ fn each_opens_whole() {
 #[test]
 #[ignore = "needs root"]
 fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
+    upgrade("0.5.0", "092914c");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_4_0_is_upgraded_without_restarting_a_container() {
     upgrade("0.4.0", "f89ea3b");
 }
 
@@ -46,8 +53,11 @@ fn that_of_0_3_0_is_upgraded_without_restarting_a_container() {
 }
 
 fn check(lab: &Lab, version: &str) {
-    let last = RELEASES.iter().position(|(known, _)| *known == version).unwrap();
-    RELEASES[..=last].iter().for_each(|(_, check)| check(lab));
+    RELEASES[..=position(version)].iter().for_each(|(_, check)| check(lab));
+}
+
+fn position(version: &str) -> usize {
+    RELEASES.iter().position(|(known, _)| *known == version).unwrap()
 }
 
 fn upgrade(version: &str, commit: &str) {
@@ -57,8 +67,12 @@ fn upgrade(version: &str, commit: &str) {
     let processes = |lab: &Lab| -> Vec<_> {
         check(lab, version);
         eventually("every service has all its tasks", || {
-            let listed = lab.docker("m1", "service ls --filter mode=replicated --format {{.Replicas}}")?;
-            let is_complete = |line: &str| line.split_once('/').is_some_and(|(running, wanted)| running == wanted);
+            let listed = lab.docker("m1", "service ls --filter mode=replicated --format '{{.Name}} {{.Replicas}}'")?;
+            let is_complete = |line: &str| match line.split([' ', '/']).collect::<Vec<_>>()[..] {
+                ["mail_idle" | "mail_migrate", ..] => true,
+                [_, running, wanted] => running == wanted,
+                _ => false,
+            };
             ensure!(listed.lines().all(is_complete), "{listed}");
             Ok(())
         });
@@ -89,22 +103,32 @@ fn upgrade(version: &str, commit: &str) {
     let node = lab.inspect("m1", "node", task.split_once(' ').unwrap().1).unwrap();
     assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
 
-    if version == "0.4.0" {
+    if position(version) >= position("0.4.0") {
         let blog = "/var/tmp/skep-released/blog";
         lab.skep("m1", &["apply", "--stack", "blog", blog]).unwrap();
         assert_eq!(processes(&lab), before);
-        let configuration = |text: &str| {
-            eventually(text, || {
-                let shown = lab.skep("m1", "service exec blog_app cat /conf/app.ini")?;
-                ensure!(shown.contains(text), "{shown}");
-                Ok(())
-            })
-        };
+        let configuration = |text| shows(&lab, "service exec blog_app cat /conf/app.ini", text);
         lab.skep("m1", "stack rollback --wait=ready blog 1").unwrap();
         configuration("first");
         run(&format!("'{}' -H unix://{} apply -d --stack blog {blog}", release.skep.display(), lab.socket("m1")));
         configuration("second");
     }
+    if position(version) >= position("0.5.0") {
+        applies_and_restores_the_protected_stack(&lab);
+    }
+}
+
+fn applies_and_restores_the_protected_stack(lab: &Lab) {
+    let tasks = || ["mail_db", "mail_web", "mail_plain"].map(|service| lab.running("m1", service));
+    let before = tasks();
+    std::fs::write("/var/tmp/skep-released/mail/.env", "VERSION=2\n").unwrap();
+    lab.skep("m1", "apply /var/tmp/skep-released/mail/compose.yaml").unwrap();
+    shows(lab, "service exec mail_idle echo started", "started");
+    assert_eq!(tasks(), before);
+    assert_eq!(lab.skep("m1", "service exec mail_db cat /data/steps").unwrap(), "migrated\n");
+
+    lab.skep("m1", "stack restore mail --from b945e6dd --as copy").unwrap();
+    shows(lab, "service exec copy_db cat /data/row", "saved");
 }
 
 fn boot(version: &str, programs: Programs) -> Lab {
@@ -124,20 +148,44 @@ fn boot(version: &str, programs: Programs) -> Lab {
     lab
 }
 
+/// Waits until the output of a command of `skep` contains the text.
+fn shows(lab: &Lab, command: &str, text: &str) {
+    eventually(command, || {
+        let shown = lab.skep("m1", command)?;
+        ensure!(shown.contains(text), "{shown}");
+        Ok(())
+    });
+}
+
+fn has_an_undone_release_and_protection(lab: &Lab) {
+    let history = lab.skep("m1", "stack history mail").unwrap();
+    let rows = history.lines().skip(1).take(3).map(|line| line.split("  ").filter(|cell| !cell.is_empty()));
+    let states: Vec<&str> = rows.filter_map(|mut cells| cells.nth(2)).map(str::trim).collect();
+    assert_eq!(states, ["failed, undone", "applied", "applied"], "{history}");
+    let task_spec = |service| lab.inspect("m1", "service", service).unwrap()["Spec"]["TaskTemplate"].clone();
+    assert_eq!(task_spec("mail_web")["ContainerSpec"]["Env"], serde_json::json!(["VERSION=2"]));
+    eventually("the route answers", || lab.curl("w1", "-k https://mail.test/").map(drop));
+
+    wait_for_copy(lab, "mail_data m3 current");
+    shows(lab, "stack protection mail", "w1 takes over");
+    shows(lab, "stack backups mail", "b945e6dd");
+    shows(lab, "service exec mail_db cat /data/row", "newest");
+    assert_eq!(lab.skep("m1", "service exec mail_db cat /data/steps").unwrap(), "migrated\n");
+
+    assert_eq!(task_spec("mail_plain")["RestartPolicy"]["Condition"], "none");
+    let replicas = "service ls --filter name=mail_ --format '{{.Name}} {{.Replicas}}'";
+    shows(lab, replicas, "mail_idle 0/1\nmail_migrate 0/1 (1/1 completed)\nmail_plain 1/1\n");
+    assert_eq!(lab.skep("m1", "stack variables mail").unwrap(), "KEY\n");
+    assert_eq!(lab.skep("m1", "stack rights mail").unwrap(), "port:25\n");
+}
+
 fn has_sent_files_and_history(lab: &Lab) {
-    let shows = |command: &str, text: &str| {
-        eventually(command, || {
-            let shown = lab.skep("m1", command)?;
-            ensure!(shown.contains(text), "{shown}");
-            Ok(())
-        });
-    };
-    shows("service exec blog_app cat /conf/app.ini", "second");
-    shows("service exec blog_app cat /run/secrets/pw", "sealed-word");
-    shows("service exec blog_reader ls /state", "post");
-    shows("service exec blog_reader wc -l /state/steps", "2 ");
-    shows("service logs blog_app", "began with first");
-    shows("volume ls --cluster", "gone_data");
+    shows(lab, "service exec blog_app cat /conf/app.ini", "second");
+    shows(lab, "service exec blog_app cat /run/secrets/pw", "sealed-word");
+    shows(lab, "service exec blog_reader ls /state", "post");
+    shows(lab, "service exec blog_reader wc -l /state/steps", "2 ");
+    shows(lab, "service logs blog_app", "began with first");
+    shows(lab, "volume ls --cluster", "gone_data");
     eventually("the password opens", || lab.curl("w1", "-k -u reader:open https://blog.test/").map(drop));
     assert!(lab.curl("w1", "-k https://blog.test/").unwrap_err().to_string().contains("401"));
 }
@@ -177,6 +225,7 @@ fn has_what_kubectl_made(lab: &Lab) {
 }
 
 fn has_what_docker_made(lab: &Lab) {
+    const LATER: [&str; 6] = ["shop_", "site_", "new_", "blog_", "wiki_", "mail_"];
     let names = |words: &[&str]| {
         let listed = lab.docker("m1", words).unwrap();
         let mut names: Vec<String> = listed.lines().map(str::to_owned).collect();
@@ -184,7 +233,7 @@ fn has_what_docker_made(lab: &Lab) {
         names
     };
     let mut services = names(&["service", "ls", "--format", "{{.Name}}"]);
-    services.retain(|name| !["shop_", "site_", "new_", "blog_", "wiki_"].iter().any(|prefix| name.starts_with(prefix)));
+    services.retain(|name| !LATER.iter().any(|prefix| name.starts_with(prefix)));
     assert_eq!(services, ["glob", "st_app", "st_job", "web"]);
     lab.wait_for_running("m1", "web", 4);
     lab.wait_for_running("m1", "st_app", 2);

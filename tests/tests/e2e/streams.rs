@@ -136,7 +136,7 @@ fn a_stream_is_complete_or_its_command_fails() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_shims_of_earlier_releases_drop_a_late_reader_with_an_error() {
+fn the_shims_of_0_4_0_drop_a_late_reader_with_an_error() {
     let Some(release) = programs_of("f89ea3b") else { return };
     let mut lab = Lab::up_with(release, &std::env::temp_dir(), 1, 0, &["--no-cluster"]);
     images::load_busybox(&lab);
