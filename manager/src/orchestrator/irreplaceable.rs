@@ -62,7 +62,13 @@ impl<'a> Holds<'a> {
             return desire(handle, row, TaskState::Shutdown).filter(|_| has_next).map_or(Hold::None, Hold::End);
         }
         let running = slot.tasks().filter(|(_, row)| row.is_running()).max_by_key(|(_, row)| row.created_index);
-        let Some((handle, row)) = running else { return Hold::None };
+        // A task with data that is still starting may be converting it. Its node's silence must not interrupt that.
+        let may_be_converting = |(_, row): &(u32, &TaskRow)| {
+            (row.state, row.desired) == (TaskState::Starting, TaskState::Running)
+                && state.spec_of(row).is_some_and(|spec| spec.task.holds_data())
+                && must_move(state, row) != Some(MustMove::Unwanted)
+        };
+        let Some((handle, row)) = running.or_else(|| slot.tasks().find(may_be_converting)) else { return Hold::None };
         let standby = slot.newest_live().filter(|(newest, next)| is_standby(self.input, *newest, next));
         // Otherwise it is the next task of an update.
         let is_same_spec = standby.is_some_and(|(_, next)| next.spec_version == row.spec_version);

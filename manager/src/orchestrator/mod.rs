@@ -43,7 +43,7 @@ use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, T
 /// The planner. Its key is a service.
 #[derive(Debug, Default)]
 pub struct Orchestrator {
-    /// Services that wait for others, or may wait for a budget: a change of any service or document may concern them.
+    /// Services that wait for others or follow them, or may wait for a budget: a change of any service or document may concern them.
     waiting: BTreeSet<u32>,
 }
 
@@ -76,10 +76,9 @@ impl Planner for Orchestrator {
     fn plan(&mut self, state: &State, key: u32, env: &mut Env<'_>) -> Plan {
         let is_draining =
             |id| state.services().reference(id).is_some_and(|service| budget::is_draining(state, service));
-        let waits = state
-            .services()
-            .at(key)
-            .is_some_and(|service| dependency::waits(state, service) || is_draining(service.id));
+        let waits = state.services().at(key).is_some_and(|service| {
+            dependency::waits(state, service) || is_draining(service.id) || service.spec.task.shared_network().is_some()
+        });
         if waits {
             self.waiting.insert(key);
         } else {

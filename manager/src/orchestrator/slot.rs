@@ -170,9 +170,10 @@ impl<'a> Slot<'a> {
 /// clock that is behind, it could already be over.
 pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) -> Decision {
     let mut policy = state.spec_of(row).and_then(|spec| spec.task.restart.clone()).unwrap_or_default();
-    // Its node stopped it because the task whose network it shared has ended.
+    // Its node stopped it because the task whose network it shared has ended. That is no failure, and needs no delay.
     if row.state == TaskState::Shutdown && state.spec_of(row).is_some_and(|spec| spec.task.shared_network().is_some()) {
-        policy = skep_proto::model::task::RestartPolicy::default();
+        let restarts = state.extra(handle).map(|extra| extra.restarts.clone()).unwrap_or_default();
+        return Decision::Replace { at: now, restarts };
     }
     if state.spec_of(row).is_some_and(|spec| spec.task.restarts_in_place) {
         let was_restarted = || state.task_at(handle).and_then(|task| task.status.pod).is_some_and(|pod| pod.ends() > 0);

@@ -4,7 +4,7 @@ use skep_proto::model::transfer::MovePhase;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeState, Service, TaskState};
 
 use super::filter::allows_staying;
-use super::mounts;
+use super::{location, mounts};
 use crate::store::{State, TaskRow};
 
 /// Why a task cannot stay on its node.
@@ -12,7 +12,7 @@ use crate::store::{State, TaskRow};
 pub(crate) enum MustMove {
     /// The node is lost or was removed.
     Lost,
-    /// The node is drained or no longer satisfies the constraints, or the task's volume is leaving it.
+    /// The node is drained or no longer satisfies the constraints, or the task's volume or network is leaving it.
     Unwanted,
 }
 
@@ -26,7 +26,18 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
     let fits = || state.spec_of(row).is_none_or(|spec| allows_staying(node, &spec.task));
     let returns = || row.state < TaskState::Running && may_return(state, row, node);
     let is_drained = node.spec.availability == Availability::Drain && !returns();
-    (is_drained || !fits() || must_stop(state, row, node)).then_some(MustMove::Unwanted)
+    (is_drained || !fits() || must_stop(state, row, node) || awaits_network_in_vain(state, row))
+        .then_some(MustMove::Unwanted)
+}
+
+/// Whether the task waits for the network namespace of a service that has gone to other nodes since.
+fn awaits_network_in_vain(state: &State, row: &TaskRow) -> bool {
+    if row.state >= TaskState::Starting || row.slot == 0 {
+        return false;
+    }
+    let Some(owner) = state.spec_of(row).and_then(|spec| spec.task.shared_network()) else { return false };
+    let nodes = location::of_network(state, owner);
+    !nodes.is_empty() && row.node.is_some_and(|own| !nodes.contains(&own))
 }
 
 /// Whether the task's node is the only one with the host paths of its service.

@@ -45,6 +45,11 @@ fn depend(spec: &mut ServiceSpec, on: &str) {
     spec.annotations.labels.insert(skep_proto::labels::DEPENDS_ON_LABEL.into(), on.into());
 }
 
+fn join_vpn(spec: &mut ServiceSpec) {
+    let target = format!("{}vpn", skep_proto::model::task_network::SHARED_NETWORK);
+    spec.task.networks.push(skep_proto::model::task::NetworkAttachmentSpec { target, ..Default::default() });
+}
+
 fn release(world: &mut World, id: ServiceId) {
     world.update_service(id, |service| {
         service.previous =
@@ -166,8 +171,7 @@ fn the_owner_of_a_shared_network_stops_first_and_counts_the_data_of_those_in_it(
     let mut world = cluster();
     let vpn = add(&mut world, "vpn", |spec| spec.update = Some(UpdateConfig::of_apply(UpdateOrder::StartFirst)));
     add(&mut world, "torrent", |spec| {
-        let target = format!("{}vpn", skep_proto::model::task_network::SHARED_NETWORK);
-        spec.task.networks.push(skep_proto::model::task::NetworkAttachmentSpec { target, ..Default::default() });
+        join_vpn(spec);
         spec.task.containers[0].mounts.push(data(false));
     });
     world.agents_run = false;
@@ -206,4 +210,49 @@ fn crashes_fail_no_update_while_a_changed_dependency_may_be_starting() {
             assert_eq!(is_rolled_back(&world, front), has_failed);
         }
     }
+}
+
+#[test]
+fn a_task_with_data_that_is_starting_outlives_the_silence_of_its_node() {
+    let mut world = cluster();
+    world.agents_run = false;
+    let id = add(&mut world, "db", |spec| {
+        spec.task.containers[0].mounts.push(data(false));
+        spec.task.placement.constraints.push("node.hostname==m1".into());
+    });
+    report(&mut world, id, PodPhase::Unready.into(), None);
+    let converting = newest(&world, id);
+    for state in [NodeState::Down, NodeState::Ready] {
+        world.update_node(converting.node.unwrap(), |node| node.state = state);
+        world.settle();
+    }
+    let wanted = world.tasks(id).into_iter().filter(|task| task.desired <= TaskState::Running);
+    assert_eq!(Vec::from_iter(wanted.map(|task| task.id)), [converting.id]);
+}
+
+#[test]
+fn a_task_in_a_shared_network_follows_its_owner_and_its_replacements_are_no_failures() {
+    let mut world = cluster();
+    let other = world.add_node("w2", |node| node.description.cluster_version = CLUSTER_VERSION);
+    let place = |node: &str| vec![format!("node.hostname=={node}")];
+    let vpn = add(&mut world, "vpn", |spec| spec.task.placement.constraints = place("m1"));
+    let torrent = add(&mut world, "torrent", join_vpn);
+    let live = |world: &World| world.tasks(torrent).into_iter().find(|task| !task.status.state.is_terminal()).unwrap();
+    for round in 1..=4 {
+        // The last replacement has not started when the owner moves.
+        world.agents_run = round < 4;
+        world.end(&live(&world), TaskState::Shutdown, "");
+        world.settle();
+    }
+    assert_eq!(rollout::of(&world.view(), &world.service(torrent).unwrap(), world.view().now()).looping_at, None);
+    let old = newest(&world, vpn);
+    world.update_service(vpn, |service| service.spec.task.placement.constraints = place("w2"));
+    world.settle();
+    world.end(&old, TaskState::Shutdown, "");
+    world.settle();
+    let wanted = world.tasks(torrent).into_iter().filter(|task| task.desired == TaskState::Running);
+    assert_eq!(
+        Vec::from_iter(wanted.filter(|task| !task.status.state.is_terminal()).map(|task| task.node)),
+        [Some(other)]
+    );
 }
