@@ -20,6 +20,7 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::{STACK_LABEL, origin_key};
+use skep_plan::directives::LifeCycle;
 use skep_plan::{Fields, Wanted};
 use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
 use skep_proto::model::stack::release::{Release, State};
@@ -84,8 +85,14 @@ impl Revision {
         let is_current = revisions.last().is_some_and(|last| !last.is_partly_replaced);
         let mut sound = revisions.iter().rev().skip(usize::from(is_current)).filter(|revision| !revision.failed);
         // An apply from another checkout may have changed nothing but the paths of the files.
-        let current = revisions.last().filter(|_| is_current).map(|last| canonical_services(&last.wanted));
-        sound.clone().find(|revision| Some(canonical_services(&revision.wanted)) != current).or_else(|| sound.next())
+        let current = revisions.last().filter(|_| is_current).map(Self::essence);
+        sound.clone().find(|revision| Some(revision.essence()) != current).or_else(|| sound.next())
+    }
+
+    /// Its specs, and the services with Compose's life cycle, which the specs do not show.
+    fn essence(&self) -> (BTreeMap<&String, Fields>, Vec<&String>) {
+        let of_compose = self.wanted.directives.life_cycles.iter().filter(|(_, own)| **own != LifeCycle::Swarm);
+        (canonical_services(&self.wanted), of_compose.map(|(name, _)| name).collect())
     }
 }
 

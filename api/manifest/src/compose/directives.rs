@@ -5,6 +5,7 @@ use skep_proto::units::parse_duration;
 
 use super::service::service_name;
 use crate::Problems;
+use crate::decode::text;
 use crate::reader::Scope;
 use crate::stack::StackService;
 use crate::yaml::{Entry, Node};
@@ -42,12 +43,11 @@ pub fn read(declared: &[Entry], services: &[StackService], inactive: &[String], 
 
 /// `x-life-cycle`, which chooses for all services without `deploy.restart_policy`.
 pub fn read_life_cycle(node: &Node, directives: &mut Directives, problems: &mut Problems) {
-    match node.as_text() {
-        Some("compose") => directives.converts_life_cycle = true,
-        Some("swarm") => directives.life_cycles.values_mut().for_each(|own| *own = LifeCycle::Swarm),
-        // A mapping or a list is an anchor of the user's that happens to have this name.
-        None | Some("") => {}
-        Some(other) => problems.add(node.location, format!("x-life-cycle is compose or swarm, not {other:?}")),
+    match text(node, "x-life-cycle", problems).as_str() {
+        "compose" => directives.converts_life_cycle = true,
+        "swarm" => directives.life_cycles.values_mut().for_each(|own| *own = LifeCycle::Swarm),
+        "" => {}
+        other => problems.add(node.location, format!("x-life-cycle is compose or swarm, not {other:?}")),
     }
 }
 

@@ -16,6 +16,8 @@ pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, obser
     let is_asked = observed.can_restart_in_place && means_compose(name, of);
     let is_in_place = match seen {
         _ if is_asked && of.directives.converts_life_cycle => true,
+        // A revision lists the services that had Compose's.
+        Some(_) if of.is_return && !means_compose(name, of) => false,
         Some(seen) => seen.task.restarts_in_place && !asks_for_swarm(name, of),
         None => is_asked && (of.is_return || !keeps_swarm(of, observed)),
     };
@@ -38,7 +40,7 @@ pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, obser
 
 /// Whether a new stack would give the service Compose's life cycle.
 fn means_compose(name: &str, of: &Wanted) -> bool {
-    matches!(of.directives.life_cycles.get(name), Some(LifeCycle::Compose | LifeCycle::ComposeDefault))
+    of.directives.life_cycles.get(name).is_some_and(|own| *own != LifeCycle::Swarm)
 }
 
 fn asks_for_swarm(name: &str, of: &Wanted) -> bool {

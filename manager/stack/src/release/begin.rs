@@ -108,8 +108,11 @@ impl NewRelease {
             let inherited = Replaced::all(state, &other).into_iter().filter(|(_, one)| !has_served(&one.name));
             replaced.extend(inherited.map(|(_, one)| (one.key(), one)));
         }
-        let replaced = if release.can_undo { replaced.into_values().collect() } else { Vec::new() };
-        release.one_offs = one_offs(&release, plan, &replaced, state);
+        let replaced = Vec::from_iter(replaced.into_values());
+        if release.can_undo || request.wanted.is_return {
+            release.one_offs = one_offs(&release, plan, &replaced, state);
+        }
+        let replaced = if release.can_undo { replaced } else { Vec::new() };
         Self { release, replaced }
     }
 
@@ -135,7 +138,7 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     let mut present = state.services();
     present.retain(|one| observe::is_of(&one.spec.annotations, &plan.stack));
     // A first release has nothing to undo, and fails with any of its services.
-    if !release.can_undo || (present.is_empty() && replaced.is_empty()) {
+    if present.is_empty() && replaced.is_empty() {
         return BTreeSet::new();
     }
     let mut specs = BTreeMap::from_iter(present.iter().map(|one| (&one.spec.annotations.name, &one.spec)));

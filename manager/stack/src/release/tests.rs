@@ -122,12 +122,20 @@ fn in_a_stack_with_data_only_the_service_that_fails_returns() {
     assert_eq!(running(&fake), "db=db:1 old=x:1 search=x:1 web=x:2");
     let expected = [
         "back at the earlier version: demo_search",
-        "left at the new version, which may have changed data: demo_web",
+        "left at the new version: demo_web",
         "`skep stack rollback demo` returns all services to the earlier version, but not their data",
     ];
     assert_eq!(failure(&fake).outcome(STACK), expected);
     fake.roll_back(None);
     assert_eq!(running(&fake), "db=db:1 old=x:1 search=x:1 web=x:1");
+}
+
+#[test]
+fn the_verdict_names_a_service_whose_new_version_has_not_started() {
+    let mut fake = cluster("db=db:1 front=x:1 search=x:1");
+    apply(&mut fake, "db=db:1 front=waits search=crashes");
+    pass(&mut fake, 10);
+    assert_eq!(failure(&fake).outcome(STACK)[1], "still waiting to start the new version: demo_front");
 }
 
 #[test]
@@ -365,4 +373,24 @@ fn an_undo_names_the_guarded_path_that_it_leaves_closed() {
     fake.apply(&format!("services: {{web: {{image: 'x:1'}}, admin: {{image: crashes, x-route: {routes}}}}}"));
     pass(&mut fake, 10);
     assert_eq!(Vec::from_iter(failure(&fake).undo.closed), ["a.test/admin"]);
+}
+
+#[test]
+fn a_rollback_returns_to_the_life_cycle_of_its_revision() {
+    let mut fake = Fake::default();
+    for file in [
+        "a: {image: 'x:1'}}\nx-life-cycle: swarm",
+        "a: {image: 'x:2'}}\nx-life-cycle: swarm",
+        "a: {image: 'x:2'}}\nx-life-cycle: compose",
+    ] {
+        fake.apply(&format!("services: {{{file}"));
+        fake.now = fake.now.after(Duration::from_secs(100));
+        fake.settle();
+    }
+    assert!(fake.services["demo_a"].spec.task.restarts_in_place);
+    fake.roll_back(None);
+    let task = &fake.services["demo_a"].spec.task;
+    let restarts =
+        task.restart.clone().unwrap_or_default().condition == skep_proto::model::task::RestartCondition::OnFailure;
+    assert_eq!((&*running(&fake), task.restarts_in_place, restarts), ("a=x:2", false, true));
 }

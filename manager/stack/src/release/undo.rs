@@ -3,6 +3,7 @@
 //! The writes are an apply of their own, with the next number. So they and a client's apply exclude each other, and no
 //! plan is made of a stack that is half undone.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,6 +105,7 @@ pub(super) fn decide(state: &dyn ClusterState, one: &StoredRelease, mut failure:
             true => super::undo_choice::choose(state, one, culprit.name(), now),
             false => super::undo_choice::nothing(state, one, now),
         };
+        failure.undo.unstarted = unstarted(state, &failure.undo, now);
         failure.undo.closed = super::undo_choice::closed_routes(state, one, &failure.undo);
     }
     if failure.undo.restarted.is_empty() {
@@ -188,7 +190,12 @@ fn settled(state: &dyn ClusterState, one: &StoredRelease, undo: &Undo, now: Time
             settled.restored.extend(settled.kept.take(member.name()));
         }
     }
-    Some(settled)
+    Some(Undo { unstarted: unstarted(state, &settled, now), ..settled })
+}
+
+fn unstarted(state: &dyn ClusterState, undo: &Undo, now: Timestamp) -> BTreeSet<String> {
+    let kept = undo.kept.iter().filter_map(|name| Member::of(state, name, now));
+    kept.filter(|one| !one.is_ready() && !one.rollout.has_started).map(|one| one.name().to_owned()).collect()
 }
 
 /// A service whose restored spec has failed too, and was rolled back in turn.

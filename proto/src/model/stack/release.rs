@@ -112,6 +112,9 @@ pub struct Undo {
     pub removed: BTreeSet<String>,
     /// They stay at the new version, which may have changed the stack's data.
     pub kept: BTreeSet<String>,
+    /// Those of `kept` whose new version has not started. Their update continues.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unstarted: BTreeSet<String>,
     /// The containers of Compose that the release had stopped, if they return.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub restarted: BTreeSet<String>,
@@ -215,11 +218,13 @@ impl Undo {
     }
 
     fn lines(&self) -> Vec<String> {
+        let started = &self.kept - &self.unstarted;
         let parts = [
             ("back at the earlier version", &self.restored),
             ("removed again", &self.removed),
             ("guarded paths stay closed until a service has them, or `skep route rm`", &self.closed),
-            ("left at the new version, which may have changed data", &self.kept),
+            ("left at the new version", &started),
+            ("still waiting to start the new version", &self.unstarted),
             ("handed back to Compose", &self.restarted),
             ("Compose's containers stay stopped; to return to them, remove the stack and start them", &self.stopped),
         ];
