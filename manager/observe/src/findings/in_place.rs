@@ -1,20 +1,52 @@
 //! Containers that crash or are unhealthy while their task continues.
 
-use skep_proto::model::Task;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
-use skep_proto::model::status::Reason;
+use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::{Task, TaskState};
 use skep_proto::quantity::count;
 
 use super::failure::summary;
 use super::services::{has_other_task_spec, health_output, more_memory, rollback};
 use super::{Outputs, about_service, outage};
-use crate::overview::{Condition, Overview, ServiceOverview};
+use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 
 pub fn failing_task(service: &ServiceOverview) -> Option<&Task> {
     let failing = service.slot_tasks().filter(|(slot, _)| slot.condition == Condition::Failing);
     failing.map(|(_, task)| task).find(|task| {
         task.in_place().is_some_and(|status| task.status.reason.is_some() || status.last_crash().is_some())
+    })
+}
+
+/// A task with data that is alive, but late or unhealthy, and has never been ready. It may have either life cycle.
+pub fn still_starting(service: &ServiceOverview, outputs: &Outputs) -> Option<Finding> {
+    let (task, code) = service.slot_tasks().find_map(|(_, task)| {
+        let code = match &task.status.reason {
+            Some(Reason::Unhealthy { .. }) => Code::ServiceUnhealthy,
+            Some(Reason::NotListening { has_ended: false, .. }) => Code::ServiceCannotStart,
+            _ => return None,
+        };
+        let is_alive = task.in_place().is_none_or(|status| status.phase == PodPhase::Unready);
+        (task.status.state == TaskState::Starting && is_live(task) && is_alive && task.spec.holds_data())
+            .then_some((task, code))
+    })?;
+    let name = service.name();
+    let mut advice = vec![Advice::logs(name)];
+    advice.extend((code == Code::ServiceUnhealthy).then(|| health_output(name)));
+    let text = "If its log shows no work on its data, roll back to the previous version";
+    advice.extend(has_other_task_spec(service).then(|| Advice { text: text.into(), ..rollback(name) }));
+    let fault = match code {
+        Code::ServiceUnhealthy => "fails its health check".to_owned(),
+        _ => format!("is still starting: {}", summary(task)),
+    };
+    Some(Finding {
+        outcome: Outcome::Failed,
+        problem: format!("{name} {fault}"),
+        cause: "It may be converting its data, so it is left running, and gets its traffic once it is ready.".into(),
+        output: outputs.get(&service.service.id).cloned().unwrap_or_default(),
+        advice,
+        since: task.meta.updated_at,
+        ..about_service(code, service)
     })
 }
 

@@ -33,6 +33,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
     }
     let candidates = [
         unplaced(overview, service),
+        in_place::still_starting(service, outputs),
         in_place::find(overview, service, outputs).or_else(|| failing(overview, service, outputs)),
         dependencies::find(overview, service),
         outage_or_update(outage, stopped_update(overview, service)),

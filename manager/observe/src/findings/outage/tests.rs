@@ -225,3 +225,18 @@ fn an_update_of_tasks_without_a_node_does_not_interrupt_the_finding() {
     world.services[0].update_status = Some(status);
     assert_eq!(problems(&world), ["web is not running: its task is still pending"]);
 }
+
+#[test]
+fn a_late_task_with_data_is_reported_as_still_starting_and_its_log_comes_first() {
+    let mount = r#"{"kind": "Volume", "source": "data", "target": "/d", "read_only": false, "consistency": ""}"#;
+    let mut world = World::new(&["m1"]);
+    let db = world
+        .add_service("db", 1)
+        .updated(|spec| spec.task.containers[0].mounts.push(serde_json::from_str(mount).unwrap()));
+    db.task(1, "m1", TaskState::Starting);
+    world.tasks[0].status.reason = Some(Reason::NotListening { port: 80, seconds: 180, has_ended: false });
+    assert_eq!(problems(&world), ["db is still starting: nothing listened on port 80"]);
+    let found = findings::find(&world.overview(), &Outputs::new());
+    let advice = &found.iter().find(|one| one.code == Code::ServiceCannotStart).unwrap().advice;
+    assert_eq!((&advice[0], &*advice[1].command), (&Advice::logs("db"), "docker service rollback db"));
+}
