@@ -207,7 +207,8 @@ pub(crate) async fn check_removal(local: &Local, container: &str, headers: &http
     if is_compose(headers)
         && let Some(project) = applied_project(&local.engine.container(container).await?.process.labels)
     {
-        return Err(ApiError::forbidden(refusals::of_removal(project)));
+        let refusal = refusals::of_removal(project);
+        return Err(ApiError::forbidden(format!("{refusal}, or start what was stopped with `docker compose start`")));
     }
     Ok(())
 }

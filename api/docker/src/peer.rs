@@ -22,7 +22,20 @@ pub struct Peer {
     is_root: bool,
     /// Of a client on this host.
     pid: Option<i32>,
+    connection: Connection,
 }
+
+/// Equal for the requests of one connection.
+#[derive(Debug, Clone, Default)]
+pub struct Connection(Arc<()>);
+
+impl PartialEq for Connection {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for Connection {}
 
 impl Peer {
     /// `None` when the client has left.
@@ -30,21 +43,34 @@ impl Peer {
         let credentials = stream.peer_cred().ok()?;
         let (user, pid) = (credentials.uid(), credentials.pid());
         if user == 0 {
-            return Some(Self { name: "root".into(), is_root: true, pid });
+            return Some(Self::new("root".into(), true, pid));
         }
         let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
         let name = user_name(&users, user).map_or_else(|| format!("user {user}"), str::to_owned);
-        Some(Self { name: name.into(), is_root: false, pid })
+        Some(Self::new(name.into(), false, pid))
     }
 
     /// `None` when the client has left.
     pub fn tcp(stream: &TcpStream) -> Option<Self> {
         let address = stream.peer_addr().ok()?.ip().to_canonical();
-        Some(Self { name: address.to_string().into(), is_root: false, pid: None })
+        Some(Self::new(address.to_string().into(), false, None))
     }
 
     pub fn token(name: &str) -> Self {
-        Self { name: name.into(), is_root: false, pid: None }
+        Self::new(name.into(), false, None)
+    }
+
+    #[must_use]
+    pub fn on_connection_of(self, client: Option<&Self>) -> Self {
+        Self { connection: client.map_or(self.connection, |client| client.connection.clone()), ..self }
+    }
+
+    fn new(name: Arc<str>, is_root: bool, pid: Option<i32>) -> Self {
+        Self { name, is_root, pid, connection: Connection::default() }
+    }
+
+    pub fn connection(&self) -> &Connection {
+        &self.connection
     }
 
     /// The start of the client's command line; empty where the daemon cannot see its process.
@@ -85,7 +111,7 @@ mod tests {
     #[test]
     fn only_root_speaks_for_other_users() {
         let headers = HeaderMap::from_iter([(USER_HEADER.parse().unwrap(), HeaderValue::from_static("alice"))]);
-        let peer = |is_root| Peer { name: "bob".into(), is_root, pid: None };
+        let peer = |is_root| Peer::new("bob".into(), is_root, None);
         assert_eq!((&*peer(true).author(&headers), &*peer(false).author(&headers)), ("alice", "bob"));
         assert_eq!(&*peer(true).author(&HeaderMap::new()), "bob");
     }

@@ -66,7 +66,8 @@ async fn answer(
         // Another manager may have just created it.
         None => find(&*control.current_state().await?).ok_or_else(refusal)?,
     };
-    request.extensions_mut().insert(Peer::token(&token.name));
+    let peer = Peer::token(&token.name).on_connection_of(request.extensions().get());
+    request.extensions_mut().insert(peer);
     let closer = request.extensions_mut().remove::<Closer>();
     let response = match token.role {
         _ if !token.stacks.is_empty() => {

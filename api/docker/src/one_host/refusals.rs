@@ -2,7 +2,8 @@
 //!
 //! Until its first removal, `docker compose down` sends the same requests as `docker compose stop`. So a manager reads
 //! the command line of a Compose on its own host, and refuses at once. For a Compose on another host, it remembers what
-//! the command has stopped, and starts that again when it refuses. Each command begins with a list of the containers.
+//! the command has stopped, and starts that again when it refuses. A command begins with a list of the
+//! containers on a new connection.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,15 +22,20 @@ use super::commands::{self, Removal};
 use super::{is_applied, is_compose};
 use crate::HttpEngines;
 use crate::error::ApiError;
-use crate::peer::Peer;
+use crate::peer::{Connection, Peer};
 use crate::state::App;
 
-/// The latest command of Compose for each project, once it has stopped something or was refused.
+/// Compose opens one for each container that it works on at the same time.
+const MAX_CONNECTIONS: usize = 1024;
+
+/// The latest command of Compose for each stack.
 #[derive(Clone, Default)]
 pub(crate) struct Commands(Arc<Mutex<BTreeMap<String, Command>>>);
 
 #[derive(Default)]
 struct Command {
+    /// Those that it has used. `rm --stop` lists the containers again on one of them.
+    connections: Vec<Connection>,
     /// In the order of their stops.
     stopped: Vec<(NodeId, ContainerId)>,
     /// Compose works on several services at once, so stops may still arrive after this.
@@ -46,10 +52,7 @@ pub(super) fn of_creation(project: &str) -> String {
 }
 
 pub(super) fn of_removal(project: &str) -> String {
-    format!(
-        "the project {project} is a stack of the cluster: remove it with `skep stack rm {project}`, or stop it with \
-         `docker compose stop`"
-    )
+    format!("the project {project} is a stack of the cluster: remove it with `skep stack rm {project}`")
 }
 
 fn of_stop(service: &str) -> String {
@@ -67,9 +70,12 @@ pub(crate) fn begin_command(
     peer: Option<&Peer>,
 ) -> Result<(), ApiError> {
     let (true, Ok(control)) = (is_compose(headers), app.control()) else { return Ok(()) };
-    app.compose.all().remove(project);
+    if !is_applied(&*control.state(), project) {
+        app.compose.all().remove(project);
+        return Ok(());
+    }
+    app.compose.note_request(project, peer, true);
     match peer.and_then(|peer| commands::removal(&peer.arguments())) {
-        Some(_) if !is_applied(&*control.state(), project) => Ok(()),
         Some(Removal::OfServices) => Err(ApiError::forbidden(of_removal(project))),
         Some(Removal::OfOrphans) => Err(ApiError::forbidden(of_creation(project))),
         None => Ok(()),
@@ -90,6 +96,7 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
         Ok(_) | Err(_) => None,
     };
     let Some((project, service, task)) = found else { return next.run(request).await };
+    app.compose.note_request(&project, request.extensions().get(), false);
     let has_ended = task.status.state.is_terminal();
     let answer = match (verb, service.spec.task.restarts_in_place) {
         _ if is_removal => Some(refuse(&app, &project, of_removal(&project)).await),
@@ -150,6 +157,20 @@ async fn refuse(app: &App, project: &str, refusal: String) -> Response {
 }
 
 impl Commands {
+    fn note_request(&self, project: &str, peer: Option<&Peer>, is_list: bool) {
+        let mut all = self.all();
+        let (command, connection) = (all.entry(project.to_owned()).or_default(), peer.map(Peer::connection));
+        if connection.is_some_and(|own| command.connections.contains(own)) {
+            return;
+        }
+        if is_list {
+            *command = Command::default();
+        }
+        if command.connections.len() < MAX_CONNECTIONS {
+            command.connections.extend(connection.cloned());
+        }
+    }
+
     /// # Errors
     /// The refusal, if the command has had one.
     fn note_stop(&self, project: &str, task: &Task) -> Result<(), String> {
