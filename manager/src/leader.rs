@@ -9,12 +9,13 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::autoscale::Autoscaler;
+use crate::clock::Clocks;
 use crate::control::Control;
 use crate::dispatcher::Dispatcher;
 use crate::gateway::certificates::{self, Certificates};
 use crate::gateway::way_in::keeper::Keeper;
 use crate::raft::Raft;
-use crate::reconcile::{self, Clock, Planner};
+use crate::reconcile::{self, Planner};
 use crate::stacks::StackParts;
 use crate::store::{Propose, Store};
 use crate::volumes::protection::Protector;
@@ -25,7 +26,7 @@ pub struct Leader {
     pub store: Arc<Store>,
     pub raft: Raft,
     pub proposer: Arc<dyn Propose>,
-    pub clock: Clock,
+    pub clocks: Clocks,
     pub control: Arc<Control>,
     pub stacks: StackParts,
     pub grants: Arc<Grants>,
@@ -60,7 +61,10 @@ impl Leader {
 
     fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
         self.run_planner(parts, orchestrator::Orchestrator::default(), stop);
-        self.run_planner(parts, crate::cron::Schedules, stop);
+        // A job that is due at midnight must not run at another time of day.
+        let (store, proposer, wall) =
+            (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.wall));
+        parts.spawn(erase(reconcile::run(crate::cron::Schedules, store, proposer, wall, stop.clone())));
         self.run_planner(parts, allocator::Allocator::default(), stop);
         self.run_planner(parts, scheduler::Scheduler::default(), stop);
         self.run_planner(parts, crate::volumes::Recorder, stop);
@@ -72,14 +76,16 @@ impl Leader {
         parts.spawn(erase(reconcile::drive(
             self.certificates(),
             Arc::clone(&self.store),
-            Arc::clone(&self.clock),
+            Arc::clone(&self.clocks.wall),
             stop.clone(),
         )));
-        let (store, proposer, clock) = (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clock));
+        let (store, proposer, clock) =
+            (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.cluster));
         parts.spawn(erase(Keeper::new(store, proposer, Arc::clone(&self.way_in), clock).run(stop.clone())));
         self.run_planner(parts, reaper::Reaper::default(), stop);
         self.run_planner(parts, crate::ca::rotation::Rotation, stop);
-        let (store, control, clock) = (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clock));
+        let (store, control, clock) =
+            (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clocks.cluster));
         parts.spawn(erase(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone())));
         let (store, proposer) = (Arc::clone(&self.store), Arc::clone(&self.proposer));
         parts.spawn(erase(membership::role::run(store, self.raft.clone(), proposer, stop.clone())));
@@ -91,7 +97,7 @@ impl Leader {
             store: Arc::clone(&self.store),
             proposer: Arc::clone(&self.proposer),
             authority: Arc::clone(&self.authority),
-            clock: Arc::clone(&self.clock),
+            clock: Arc::clone(&self.clocks.wall),
             delivered: Box::new(move |index| {
                 let dispatcher = Arc::clone(&dispatcher);
                 Box::pin(async move { dispatcher.delivered(index).await })
@@ -101,7 +107,8 @@ impl Leader {
     }
 
     fn run_planner<P: Planner>(&self, parts: &mut JoinSet<()>, planner: P, stop: &CancellationToken) {
-        let (store, proposer, clock) = (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clock));
+        let (store, proposer, clock) =
+            (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.cluster));
         parts.spawn(erase(reconcile::run(planner, store, proposer, clock, stop.clone())));
     }
 }

@@ -4,6 +4,7 @@ mod admission;
 pub mod allocator;
 pub mod autoscale;
 pub mod ca;
+pub mod clock;
 pub mod control;
 pub mod cron;
 pub mod dispatcher;

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::ca::CaService;
 use crate::ca::store_adapter::{StoreCa, StoreRoles, refuse_removed};
+use crate::clock::Clocks;
 use crate::control::{AttachmentService, Control, FloatingService, ImageService, Parts, VolumeService};
 use crate::dispatcher::grpc::{RelayService, SessionService, StreamService};
 use crate::dispatcher::{self, Dispatcher, Leadership, Links, Relay, StoreAdapter, Streams};
@@ -48,9 +49,7 @@ use crate::rpc::links::RaftLinks;
 use crate::rpc::server::{Listener, Server};
 use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
-use crate::store::{
-    Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store, entry_time,
-};
+use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
 use crate::volumes::protection::leases::Grants;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
@@ -203,20 +202,20 @@ impl Manager {
         let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
         let raft = Raft::start(raft, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
-        let now = Arc::clone(&clock);
-        let (wall, log) = (Arc::clone(&clock), Arc::clone(&store));
-        let stamp = Arc::new(move || entry_time(wall(), log.view().now()));
+        let clocks = Clocks::new(clock, Arc::clone(&store));
+        let stamp = Arc::clone(&clocks.cluster);
         let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
         let proposer: Arc<dyn Propose> = Arc::new(Proposals(proposer));
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
+        parts.spawn(erase(clocks.clone().follow(Arc::clone(&store), stop.clone())));
 
         let (leadership_tx, leadership) = watch::channel(Leadership::Following { leader: None });
         parts.spawn(erase(dispatcher::leadership::follow(raft.tenure(), raft.leader(), leadership_tx, stop.clone())));
         let cluster_store = Arc::new(StoreAdapter::new(Arc::clone(&store), Arc::clone(&proposer)));
         let others = Arc::new(Links::new(connector.clone(), ways.tunnel));
         let dispatcher =
-            Dispatcher::new(cluster_store, leadership, Arc::clone(&others) as Arc<_>, timing, Arc::clone(&now));
+            Dispatcher::new(cluster_store, leadership, Arc::clone(&others) as Arc<_>, timing, clocks.clone());
         let dispatcher = Arc::new(dispatcher);
         let relay = Arc::new(Relay::new(Arc::clone(&dispatcher), others));
         let (_, own_address) = watch::channel(config.advertise);
@@ -239,7 +238,7 @@ impl Manager {
             vitals: Arc::clone(&relay) as Arc<_>,
             repositories,
             grants: Arc::clone(&grants),
-            clock,
+            clocks: clocks.clone(),
             events,
             workers,
         }));
@@ -266,7 +265,7 @@ impl Manager {
             store: Arc::clone(&store),
             raft: raft.clone(),
             proposer: Arc::clone(&proposer),
-            clock: now,
+            clocks,
             control: Arc::clone(&control),
             stacks,
             grants,

@@ -60,7 +60,9 @@ pub async fn create_token(
         return Err(ControlError::InvalidArgument(text));
     }
     let state = control.current_state().await?;
-    for expired in tokens(&*state).iter().filter(|token| token.expires.is_some_and(|at| at <= state.now())) {
+    // A token expires by the time of day.
+    let is_past = |at: Timestamp| at.after(state.ahead()) <= state.now();
+    for expired in tokens(&*state).iter().filter(|token| token.expires.is_some_and(is_past)) {
         match remove_token(control, &expired.name).await {
             Ok(()) | Err(ControlError::NotFound { .. }) => {}
             Err(error) => return Err(error),

@@ -366,7 +366,7 @@ fn read_services(
 ) -> Vec<ServiceOverview> {
     let known = earlier.iter().flat_map(|earlier| &earlier.services);
     let known: HashMap<_, _> = known.map(|known| (known.service.id, known)).collect();
-    let made_at = earlier.filter(|earlier| earlier.positions == *positions).map(|earlier| earlier.now);
+    let made_at = earlier.filter(|earlier| earlier.positions == *positions).map(|earlier| (earlier.now, earlier.ahead));
     let read = |service: Arc<Service>| {
         let counts = state.task_counts(service.id);
         let known = known.get(&service.id).filter(|known| known.tasks.is_current(state, service.id));
@@ -374,7 +374,7 @@ fn read_services(
         let is_settled = made_at.is_some_and(|made_at| slots::is_settled(&tasks, made_at));
         let slots = match known.filter(|known| is_settled && known.counts == counts) {
             Some(known) => known.slots.clone(),
-            None => slots::of_service(&tasks, positions, counts.desired > 0, state.now()).into(),
+            None => slots::of_service(&tasks, positions, counts.desired > 0, (state.now(), state.ahead())).into(),
         };
         let routes = state.routes_of(&service);
         ServiceOverview { routes, counts, tasks, condition: condition(&service, counts, &slots), slots, service }

@@ -60,13 +60,14 @@ use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{
-    Clock, Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, Document, DocumentId, Network, NetworkId, NetworkSpec,
-    Node, NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec, TaskId, Version,
+    Cluster, ClusterSpec, Config, ConfigId, ConfigSpec, Document, DocumentId, Network, NetworkId, NetworkSpec, Node,
+    NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec, TaskId, Version,
 };
 use skep_wire::convert::encode;
 use tokio_util::sync::CancellationToken;
 
 use crate::admission::{lookup, refusal};
+use crate::clock::Clocks;
 use crate::membership::Membership;
 use crate::raft::{Raft, RaftError};
 use crate::store::{Change, Group, Outcome, Propose, Refusal, State, Store};
@@ -106,7 +107,7 @@ pub struct Parts {
     pub vitals: Arc<dyn Vitals>,
     pub repositories: Arc<dyn Repositories>,
     pub grants: Arc<Grants>,
-    pub clock: Clock,
+    pub clocks: Clocks,
     pub events: Arc<EventLog>,
     pub workers: Workers,
 }
@@ -167,7 +168,8 @@ impl Control {
 
     /// What this manager has applied, at the present time.
     fn local_state(&self) -> Arc<State> {
-        Arc::new(self.parts.store.view().at((self.parts.clock)()))
+        let Parts { store, clocks, .. } = &self.parts;
+        Arc::new(store.view().at((clocks.cluster)(), (clocks.wall)()))
     }
 
     /// A state that includes every write acknowledged before this call.

@@ -52,7 +52,7 @@ impl PointWork for Control {
 
     async fn fetch_part(&self, part: &PartRestore) -> Result<(), ControlError> {
         self.change_latest_together(|state| {
-            points::fetch(state, part, &mut Env { now: (self.parts.clock)(), rng: &mut rand::rng() })
+            points::fetch(state, part, &mut Env { now: (self.parts.clocks.cluster)(), rng: &mut rand::rng() })
                 .map_err(to_control_error)
         })
         .await

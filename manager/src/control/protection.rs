@@ -119,7 +119,7 @@ impl Protect for Control {
         let state = self.read().await?;
         let node = (!request.node.is_empty()).then(|| nodes::find_present(&state, &request.node)).transpose()?;
         self.change_volume(|state| {
-            let mut env = Env { now: (self.parts.clock)(), rng: &mut rand::rng() };
+            let mut env = Env { now: (self.parts.clocks.cluster)(), rng: &mut rand::rng() };
             recovery::request(state, name, &request, node.as_deref(), &mut env)
         })
         .await

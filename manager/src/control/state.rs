@@ -221,9 +221,9 @@ mod tests {
     #[test]
     fn time_passes_without_entries_and_never_goes_back() {
         let (state, day) = (State::default(), Duration::from_hours(24));
-        let later = state.at(state.now().after(day));
+        let later = state.at(state.now().after(day), state.now().after(day));
         assert_eq!((later.now().since(state.now()), later.ahead()), (day, Duration::ZERO));
-        let set_back = View(Arc::new(later.at(state.now())));
+        let set_back = View(Arc::new(later.at(state.now(), state.now())));
         assert_eq!((set_back.now(), set_back.ahead()), (later.now(), day));
     }
 }

@@ -19,7 +19,7 @@ use crate::volumes::protection::{backups, restored, targets};
 impl Control {
     /// Makes the scheduled backups, until `stop`. For the leader.
     pub async fn run_state_backups(self: Arc<Self>, stop: CancellationToken) {
-        let clock = &self.parts.clock;
+        let clock = &self.parts.clocks.cluster;
         let work = async {
             loop {
                 let Some(due) = self.next_state_backup().await else { return };
@@ -65,8 +65,8 @@ impl Control {
                 let schedule = if request.schedule == "never" { "" } else { &request.schedule };
                 let calendar = backups::calendar(schedule, "").map_err(ControlError::InvalidArgument)?;
                 schedule.clone_into(&mut settings.schedule);
-                settings.history.scheduled_since = calendar.map_or(Timestamp(0), |_| (self.parts.clock)());
-                settings.history.decided_at = (self.parts.clock)();
+                settings.history.scheduled_since = calendar.map_or(Timestamp(0), |_| (self.parts.clocks.cluster)());
+                settings.history.decided_at = (self.parts.clocks.cluster)();
             }
             Ok(())
         })
@@ -79,11 +79,11 @@ impl Control {
         let StateBackups { target: usual, keep, history, .. } = settings(&state).cloned().unwrap_or_default();
         let target = asked.filter(|name| !name.is_empty()).unwrap_or(&usual);
         let lineage = state.cluster().filter(|_| !requested).map(|cluster| cluster.id.to_string()).unwrap_or_default();
-        let sequence = (self.parts.clock)().0.max(history.last.map_or(0, |last| last.sequence) + 1);
+        let sequence = (self.parts.clocks.cluster)().0.max(history.last.map_or(0, |last| last.sequence) + 1);
         let (bytes, repositories, mut saved) = (self.backup().await?, &self.parts.repositories, None);
         let run = async {
             let access = targets::access(&state, target, STATE_REPOSITORY).map_err(|error| error.to_string())?;
-            let backup = Backup { sequence, at: (self.parts.clock)(), lineage, ..Backup::default() };
+            let backup = Backup { sequence, at: (self.parts.clocks.wall)(), lineage, ..Backup::default() };
             let (backup, forgotten) = repositories.store(&access, Content::Secret(bytes), backup, keep).await?;
             let backup = SavedBackup::of(backup, target);
             saved = Some(backup.clone());
@@ -93,9 +93,9 @@ impl Control {
         if target == usual {
             self.change_state_backups(|_, settings| {
                 let (history, error) = (&mut settings.history, result.as_ref().err().map(String::as_str));
-                history.conclude(saved.clone(), error, requested, (self.parts.clock)());
+                history.conclude(saved.clone(), error, requested, (self.parts.clocks.cluster)());
                 history.decided_at =
-                    history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clock)() });
+                    history.decided_at.max(if requested { Timestamp(0) } else { (self.parts.clocks.cluster)() });
                 Ok(())
             })
             .await?;
@@ -105,7 +105,7 @@ impl Control {
 
     /// Reads the whole repository if that is due, and records the result.
     async fn verify_state(&self) -> Result<(), ControlError> {
-        let (state, clock) = (self.read().await?, &self.parts.clock);
+        let (state, clock) = (self.read().await?, &self.parts.clocks.cluster);
         let is_due = |settings: &&StateBackups| settings.history.next_verification().is_some_and(|at| at <= clock());
         let Some(StateBackups { target, .. }) = settings(&state).filter(is_due) else { return Ok(()) };
         let access = targets::access(&state, target, STATE_REPOSITORY).map_err(to_control_error)?;

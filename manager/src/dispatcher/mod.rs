@@ -43,13 +43,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::autoscale::Reports;
+use crate::clock::Clocks;
 use futures_util::future::join_all;
 use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::model::session::{ManagerMessage, OpenStream, TaskVitals};
 use skep_proto::model::traffic::RouteTraffic;
 use skep_proto::model::view::FULL_MESH;
-use skep_proto::model::{NodeId, ServiceId, TaskId, Timestamp};
+use skep_proto::model::{NodeId, ServiceId, TaskId};
 use skep_wire::convert::into_messages;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -68,8 +69,6 @@ pub use streams::{Relay, StreamError, Streams};
 
 use serving::{Serving, lock};
 use session::{AgentSession, log_end};
-
-use crate::reconcile;
 
 /// Periods and time limits of the dispatcher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -133,7 +132,7 @@ pub struct Dispatcher {
     /// When the leader last asked for a report, or this manager led.
     last_led: watch::Sender<Instant>,
     next_session: AtomicU64,
-    clock: SteadyClock,
+    clocks: Clocks,
     sessions: TaskTracker,
     reports: Arc<Reports>,
 }
@@ -145,42 +144,25 @@ enum Whose {
     Other(SocketAddr),
 }
 
-/// The time of day, computed from the time at start: it needs no system call and never goes back.
-#[derive(Clone)]
-struct SteadyClock {
-    /// The system's clock, for comparing it with those of nodes.
-    wall: reconcile::Clock,
-    began: Timestamp,
-    at: Instant,
-}
-
-impl SteadyClock {
-    fn now(&self) -> Timestamp {
-        self.began.after(self.at.elapsed())
-    }
-}
-
 impl Dispatcher {
-    /// Session numbers start at the milliseconds of the clock `wall`, so that they differ from those before a restart.
+    /// Session numbers start at the milliseconds of the time of day, so that they differ from those before a restart.
     pub fn new(
         store: Arc<dyn ClusterStore>,
         leadership: watch::Receiver<Leadership>,
         managers: Arc<dyn Managers>,
         timing: Timing,
-        wall: reconcile::Clock,
+        clocks: Clocks,
     ) -> Self {
-        let now = wall();
-        let next_session = AtomicU64::new(now.0);
-        let clock = SteadyClock { wall, began: now, at: Instant::now() };
+        let next_session = AtomicU64::new((clocks.wall)().0);
         Self {
             store,
             leadership,
             timing,
             managers,
             serving: watch::Sender::new(None),
-            last_led: watch::Sender::new(clock.at),
+            last_led: watch::Sender::new(Instant::now()),
             next_session,
-            clock,
+            clocks,
             sessions: TaskTracker::new(),
             reports: Arc::default(),
         }
@@ -292,7 +274,7 @@ impl Dispatcher {
     }
 
     pub fn traffic(&self) -> std::collections::BTreeMap<(ServiceId, String), RouteTraffic> {
-        self.reports.measurements().traffic((self.clock.wall)())
+        self.reports.measurements().traffic((self.clocks.cluster)())
     }
 
     /// Waits until all connected gateways have applied the state of that index, but not for one that is silent.

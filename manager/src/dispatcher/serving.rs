@@ -25,7 +25,8 @@ use super::sharing::facts::Fact;
 use super::status::{BATCH, COLLECT_TIME, StatusQueue};
 use super::store_api::{Changes, ClusterStore, ClusterView, ClusterWatch, StatusUpdate, Touched, TouchedTask};
 use super::watchdog::Watchdog;
-use super::{Dispatcher, Managers, SteadyClock, Timing, chain};
+use super::{Dispatcher, Managers, Timing, chain};
+use crate::clock::Clocks;
 
 /// Checks, within the longest wait, whether a node's next WireGuard key is known to the others.
 const KEY_CHECKS: u32 = 100;
@@ -38,7 +39,7 @@ const COPY_MEMORY: Duration = Duration::from_secs(60);
 pub struct Serving {
     pub(super) store: Arc<dyn ClusterStore>,
     pub(super) timing: Timing,
-    clock: SteadyClock,
+    clocks: Clocks,
     /// Cancelled when this manager stops serving; it ends all sessions.
     pub(super) over: CancellationToken,
     pub(super) router: Mutex<ChangeRouter>,
@@ -117,7 +118,7 @@ impl Serving {
         let serving = Self {
             store: Arc::clone(&dispatcher.store),
             timing: dispatcher.timing,
-            clock: dispatcher.clock.clone(),
+            clocks: dispatcher.clocks.clone(),
             over: CancellationToken::new(),
             router: Mutex::new(ChangeRouter::new(directory.clone(), update)),
             published: watch::Sender::new(view.index()),
@@ -177,9 +178,13 @@ impl Serving {
         (at.elapsed() < COPY_MEMORY).then_some(address)
     }
 
-    /// The time of day by the system's clock, which may have been set since this manager started.
+    pub(super) fn now(&self) -> Timestamp {
+        (self.clocks.cluster)()
+    }
+
+    /// The time of day, for comparing it with that of a node.
     pub(super) fn wall_clock(&self) -> Timestamp {
-        (self.clock.wall)()
+        (self.clocks.wall)()
     }
 
     /// Registers a session; an older session of the node ends.
@@ -380,7 +385,7 @@ impl Serving {
 
     /// Whether all nodes that count know `key` as the next key of `node`.
     pub(super) fn is_key_known(&self, node: NodeId, key: Key) -> bool {
-        lock(&self.router).is_key_known(node, key, self.clock.now(), self.timing.down_counts)
+        lock(&self.router).is_key_known(node, key, self.now(), self.timing.down_counts)
     }
 
     /// Makes sessions check regularly whether their node's next key is known: that a node has been down long enough not

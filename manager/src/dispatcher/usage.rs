@@ -13,7 +13,7 @@ const PRUNING: Duration = Duration::from_secs(30);
 impl Serving {
     pub(super) fn lose_measurements(&self, node: NodeId) {
         if self.leads() {
-            self.reports.measurements().lose(node, self.wall_clock());
+            self.reports.measurements().lose(node, self.now());
         }
     }
 
@@ -24,7 +24,7 @@ impl Serving {
             queue.extend((queue.len() < MAX_USAGE).then_some((node, usage)));
             return;
         }
-        let (view, now) = (self.store.view(), self.wall_clock());
+        let (view, now) = (self.store.view(), self.now());
         let (has_gateway, mut measurements) = (view.gateway_of(node).is_some(), self.reports.measurements());
         for route in usage.routes.iter().filter(|route| has_gateway && view.service(route.service).is_some()) {
             if measurements.add_route(node, route, now) {
@@ -44,7 +44,7 @@ impl Serving {
         loop {
             tokio::time::sleep(PRUNING).await;
             let view = self.store.view();
-            self.reports.measurements().prune(self.wall_clock(), |id| {
+            self.reports.measurements().prune(self.now(), |id| {
                 Some(view.service_routes(&*view.service(id)?).served.iter().map(route::Route::address).collect())
             });
         }

@@ -29,7 +29,7 @@ pub const MAX_ENTRY_CHANGES: usize = 500;
 /// A bounded batch of changes: the unit of replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// From [`super::entry_time`], milliseconds since the epoch. The time of the state never goes back, whatever this says.
+    /// The proposer's [cluster time](crate::clock), in milliseconds since the epoch. The state's time never goes back.
     pub at_ms: u64,
     /// The manager that proposed it; all zero before the first node exists.
     pub proposer: NodeId,

@@ -41,7 +41,7 @@ pub use entry::{
     Change, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, NodeReason, Outcome,
     Refusal,
 };
-pub use propose::{Codec, Proposals, Propose, ProposeError, entry_time};
+pub use propose::{Codec, Proposals, Propose, ProposeError};
 pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};
 pub use replica::Replica;
 pub use routes::gateway_conflict;

@@ -1,22 +1,11 @@
 //! Proposes groups of changes: how they become entries of the log, and how their outcomes return.
 
-use std::time::Duration;
-
 use async_trait::async_trait;
 use bytes::Bytes;
-use skep_proto::model::{NodeId, Timestamp};
+use skep_proto::model::NodeId;
 
 use super::entry::{FORMAT, Group, Outcome};
 use crate::raft::{self, EntryCodec, Proposer};
-
-/// An ordinary difference between the clocks of managers.
-const SKEW: Duration = Duration::from_secs(1);
-
-/// The time for the entry after one of the time `last`. If a clock was far ahead, entries advance by a millisecond until
-/// that time has come, because a canary is identified by its start time.
-pub fn entry_time(clock: Timestamp, last: Timestamp) -> Timestamp {
-    if last.since(clock) > SKEW { last.after(Duration::from_millis(1)) } else { clock }
-}
 
 /// Commits changes to the replicated log.
 #[async_trait]
@@ -87,13 +76,6 @@ impl Propose for Proposals {
 mod tests {
     use super::*;
     use crate::store::Entry;
-
-    #[test]
-    fn entries_have_different_times_while_the_log_is_far_ahead() {
-        for (clock, time) in [(10_000, 60_001), (59_500, 59_500), (70_000, 70_000)] {
-            assert_eq!(entry_time(Timestamp(clock), Timestamp(60_000)), Timestamp(time));
-        }
-    }
 
     #[test]
     fn an_entry_of_encoded_groups_is_the_entry_of_the_groups() {

@@ -38,7 +38,7 @@ use super::table::Table;
 pub struct State {
     pub(super) index: u64,
     pub(super) now: Timestamp,
-    /// How far `now` is ahead of the reader's clock. It is not replicated.
+    /// How far `now` is ahead of the reader's time of day. It is not replicated.
     pub(super) ahead: Duration,
     pub(super) rows: Rows<TaskRow>,
     pub(super) extras: OrdMap<u32, Arc<TaskExtra>>,
@@ -96,10 +96,12 @@ impl State {
         self.now
     }
 
-    /// This version for a reader whose clock shows `now`. The latest entry of a quiet cluster may be days old.
+    /// This version at the [cluster's time](crate::clock) `now`, for a reader whose time of day is `wall`. The latest
+    /// entry of a quiet cluster may be days old.
     #[must_use]
-    pub fn at(&self, now: Timestamp) -> Self {
-        Self { now: self.now.max(now), ahead: self.now.since(now), ..self.clone() }
+    pub fn at(&self, now: Timestamp, wall: Timestamp) -> Self {
+        let now = self.now.max(now);
+        Self { now, ahead: now.since(wall), ..self.clone() }
     }
 
     pub fn ahead(&self) -> Duration {

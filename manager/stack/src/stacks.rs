@@ -18,9 +18,9 @@ use skep_manifest::{compose, kube};
 use skep_operations::Backend;
 use skep_plan::Wanted;
 use skep_proto::labels::FAILED_LABEL;
+use skep_proto::model::NodeId;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Release, State};
-use skep_proto::model::{Clock, NodeId};
 
 use crate::decide::{self, Decision, Remarks};
 use crate::pins::OpenImages;
@@ -44,7 +44,6 @@ const PARALLEL_WRITES: usize = 64;
 pub struct Stacks {
     control: Arc<dyn ControlPlane>,
     node: Option<NodeId>,
-    clock: Clock,
     workers: Workers,
     /// Looks up images, and names the author.
     backend: Option<Backend>,
@@ -55,19 +54,13 @@ impl Stacks {
     /// # Errors
     /// When this node is not a manager.
     pub fn new(backend: Backend) -> Result<Self, StackError> {
-        let stacks =
-            Self::without_images(backend.control()?, backend.node(), Arc::clone(&backend.clock), Workers::Threads);
+        let stacks = Self::without_images(backend.control()?, backend.node(), Workers::Threads);
         Ok(Self { backend: Some(backend), ..stacks })
     }
 
     /// For the manager of `node` where there is no engine, as in the simulation. It pins no images.
-    pub fn without_images(
-        control: Arc<dyn ControlPlane>,
-        node: Option<NodeId>,
-        clock: Clock,
-        workers: Workers,
-    ) -> Self {
-        Self { control, node, clock, workers, backend: None, limit: None }
+    pub fn without_images(control: Arc<dyn ControlPlane>, node: Option<NodeId>, workers: Workers) -> Self {
+        Self { control, node, workers, backend: None, limit: None }
     }
 
     /// Applies are then checked against the limit. Other calls are the caller's to check.
@@ -134,7 +127,7 @@ impl Stacks {
         resolver.find_backups(&request, &mut remarks, &*self.control).await;
         warnings.append(&mut remarks.warnings);
         let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
-        let (services, now) = (request.wanted.services.keys().cloned().collect(), (self.clock)());
+        let (services, now) = (request.wanted.services.keys().cloned().collect(), self.control.state().now());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
         if is_compose
             && !request.how.force
@@ -276,7 +269,7 @@ impl Stacks {
 
     /// The state of a release and of its services.
     pub async fn release(&self, stack: &str, number: u64) -> Result<ReleaseStatus, StackError> {
-        let (stack, now) = (stack.to_owned(), (self.clock)());
+        let (stack, now) = (stack.to_owned(), self.control.state().now());
         let read = self.compute(move |state| {
             let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
             let document = state.document(&Release::path(&stack, number)).ok_or_else(missing)?;

@@ -78,7 +78,8 @@ impl Takeover {
 pub async fn finish_takeovers(backend: Backend, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
         if let Ok(control) = backend.control()
-            && !due(&*control.state(), (backend.clock)()).is_empty()
+            && let state = control.state()
+            && !due(&*state, state.now()).is_empty()
             && backend.leads().await
             && let Some(Err(error)) = stop.run_until_cancelled(send(&backend, &*control)).await
         {
@@ -106,7 +107,8 @@ async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), Contr
         tracing::warn!(node.id = %node, error, "cannot stop or start a container of Compose");
         Ok(())
     };
-    let due = due(&*control.current_state().await?, (backend.clock)());
+    let state = control.current_state().await?;
+    let due = due(&*state, state.now());
     join_all(due.into_iter().map(send)).await.into_iter().collect()
 }
 

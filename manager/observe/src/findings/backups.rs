@@ -48,7 +48,7 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     };
     // The failure of a part is a finding about its stack.
     let is_part = schedule.is_empty() && (record.inherited.is_some() || record.folder.is_some());
-    let missed = if is_part { None } else { source.missed(overview.now) }.map(|mut finding| {
+    let missed = if is_part { None } else { source.missed(overview) }.map(|mut finding| {
         if record.backup_run.is_some() {
             finding.cause += " A run is in progress.";
             finding.advice = vec![
@@ -74,8 +74,7 @@ pub fn of_stack(overview: &Overview, exposure: &Exposure) -> Vec<Finding> {
         save: format!("skep stack backup {stack}"),
         list: format!("skep stack backups {stack}"),
     };
-    let missed =
-        source.missed(overview.now).map(|finding| Finding { topic: format!("stack-{stack}:backup"), ..finding });
+    let missed = source.missed(overview).map(|finding| Finding { topic: format!("stack-{stack}:backup"), ..finding });
     let damaged =
         source.damaged(source.check()).map(|finding| Finding { topic: format!("stack-{stack}:damage"), ..finding });
     missed.into_iter().chain(damaged).chain(source.incomplete(format!("stack-{stack}:dump"))).collect()
@@ -91,19 +90,21 @@ pub fn of_state(overview: &Overview) -> Vec<Finding> {
         save: format!("skep cluster backup --to {}", quote(target)),
         list: "skep cluster backups".into(),
     };
-    let missed = source.missed(overview.now).map(|finding| Finding { topic: "state-backup".into(), ..finding });
+    let missed = source.missed(overview).map(|finding| Finding { topic: "state-backup".into(), ..finding });
     let damaged = source.damaged(source.check()).map(|finding| Finding { topic: "state-damage".into(), ..finding });
     missed.into_iter().chain(damaged).collect()
 }
 
 impl Source<'_> {
     /// A failure and a delay are one finding, so that a webhook reports them once.
-    fn missed(&self, now: Timestamp) -> Option<Finding> {
-        let Self { name, history, .. } = self;
+    fn missed(&self, overview: &Overview) -> Option<Finding> {
+        let (Self { name, history, .. }, now) = (self, overview.now);
+        // A backup has the time of day of the node that made it.
+        let last_at = history.last.as_ref().map(|last| last.at.after(overview.ahead));
         let failure = history.failure.as_ref().filter(|failure| failure.reason != CANCELLED);
-        let overdue_at = self.overdue_at().filter(|at| *at <= now);
-        let last = match &history.last {
-            Some(last) => format!("The last successful backup is {} old.", span(now.since(last.at))),
+        let overdue_at = self.overdue_at(last_at).filter(|at| *at <= now);
+        let last = match last_at {
+            Some(at) => format!("The last successful backup is {} old.", span(now.since(at))),
             None => "No backup has succeeded yet.".to_owned(),
         };
         let (problem, cause, since) = match (failure, overdue_at) {
@@ -121,10 +122,10 @@ impl Source<'_> {
         Some(Finding { outcome, problem, cause, advice, since, ..Finding::new(code, self.object.clone()) })
     }
 
-    fn overdue_at(&self) -> Option<Timestamp> {
-        let BackupHistory { scheduled_since, last, .. } = self.history;
+    fn overdue_at(&self, last_at: Option<Timestamp>) -> Option<Timestamp> {
+        let BackupHistory { scheduled_since, .. } = self.history;
         let times = Times::parse(self.schedule).ok().filter(|_| scheduled_since.0 > 0)?;
-        let from = last.as_ref().map_or(*scheduled_since, |last| last.at.max(*scheduled_since));
+        let from = last_at.unwrap_or_default().max(*scheduled_since);
         Some(from.after(longest_interval(&times)? + GRACE))
     }
 

@@ -30,9 +30,11 @@ fn schedule_ahead(overview: &Overview) -> Option<Finding> {
     let hours = overview.ahead.as_secs().div_ceil(3600);
     (overview.ahead > AHEAD).then(|| Finding {
         topic: "schedules".into(),
-        problem: format!("Scheduled jobs and backups may not run for {hours} hours, nor outages be reported"),
-        cause: "A leader's clock was that far ahead of this manager's, and the cluster's time never goes back.".into(),
-        advice: vec![Advice::text("Check the managers' clocks. Until then, start jobs and backups by hand")],
+        problem: format!("The cluster's time is {hours} hours ahead, so scheduled jobs may not run for that long"),
+        cause: "A leader's clock was ahead of this manager's. The cluster's time never goes back, but loses two hours \
+                a day until it is right. Backups continue, at other times of day."
+            .into(),
+        advice: vec![Advice::text("Check the managers' clocks. Until then, start jobs by hand")],
         since: overview.now,
         ..Finding::new(Code::ScheduleAhead, Object::Cluster)
     })

@@ -208,7 +208,7 @@ pub fn had_replicas(service: &ServiceOverview) -> bool {
 
 /// `None` unless the task did its work, or was stopped on purpose.
 fn served_until(overview: &Overview, service: &ServiceOverview, task: &Task) -> Option<Timestamp> {
-    let life = task.status.at.since(task.meta.created_at);
+    let life = task.status.at.after(overview.ahead).since(task.meta.created_at);
     let is_stopping = task.status.state == TaskState::Running
         && !is_live(task)
         && node_of(overview, task).is_some_and(NodeOverview::is_ready);

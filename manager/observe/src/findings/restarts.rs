@@ -19,7 +19,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         return None;
     }
     let since =
-        service.tasks.chunk_by(|a, b| place_of(a) == place_of(b)).find_map(|slot| ends_since(slot, overview.now))?;
+        service.tasks.chunk_by(|a, b| place_of(a) == place_of(b)).find_map(|slot| ends_since(slot, overview))?;
     Some(Finding {
         outcome: Outcome::Warning,
         problem: format!("{} keeps ending with exit code 0, and is restarted", service.name()),
@@ -30,17 +30,18 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     })
 }
 
-fn ends_since(slot: &[Task], now: Timestamp) -> Option<Timestamp> {
+fn ends_since(slot: &[Task], overview: &Overview) -> Option<Timestamp> {
+    let is_recent = |at: Timestamp| overview.now.since(at.after(overview.ahead)) < RECENT;
     let live = slot.iter().rfind(|task| is_live(task) && !task.is_stopped())?;
     if let Some(pod) = &live.status.pod
         && pod.ends() >= OFTEN
-        && pod.last_runs().any(|(_, run)| run.exit_code == 0 && now.since(run.started_at) < RECENT)
+        && pod.last_runs().any(|(_, run)| run.exit_code == 0 && is_recent(run.started_at))
     {
         return Some(live.meta.updated_at);
     }
     let ended =
         slot.iter().filter(|task| task.status.state == TaskState::Complete && task.spec_version == live.spec_version);
-    ended.map(|task| task.status.at).filter(|at| now.since(*at) < RECENT).nth(OFTEN - 1)
+    ended.map(|task| task.status.at).filter(|at| is_recent(*at)).nth(OFTEN - 1)
 }
 
 #[cfg(test)]
@@ -60,5 +61,15 @@ mod tests {
             find(&overview, &overview.services[0]).is_some()
         };
         assert_eq!([(2, 0), (3, 0), (3, 600_000)].map(is_found), [false, true, false]);
+    }
+
+    #[test]
+    fn ends_are_recent_also_while_the_clusters_time_is_ahead() {
+        let mut world = World::new(&["m1"]);
+        let service = (0..3).fold(world.add_service("web", 1), |service, _| service.task(1, "m1", TaskState::Complete));
+        service.task(1, "m1", TaskState::Running);
+        let mut overview = world.overview();
+        (overview.now, overview.ahead) = (overview.now.after(2 * RECENT), 2 * RECENT);
+        assert!(find(&overview, &overview.services[0]).is_some());
     }
 }

@@ -36,28 +36,36 @@ pub fn is_live(task: &Task) -> bool {
 }
 
 /// Whether the container of a task that restarts in place has a fault, or has not run for long since several crashes.
-fn fails_in_place(task: &Task, now: Timestamp) -> bool {
+fn fails_in_place(task: &Task, now: Timestamp, ahead: Duration) -> bool {
     let Some(status) = task.in_place() else { return false };
     let is_first_crash = status.ends() <= 1 && matches!(task.status.reason, Some(Reason::Exited { .. }));
-    let is_recent = |run: ContainerRun| now.since(run.finished_at) < RECENT && now.since(task.meta.updated_at) < STABLE;
+    let is_recent = |run: ContainerRun| {
+        now.since(run.finished_at.after(ahead)) < RECENT && now.since(task.meta.updated_at) < STABLE
+    };
     let is_short = |run: &ContainerRun| run.finished_at.since(run.started_at) < RECENT;
     (task.status.reason.is_some() && !is_first_crash)
         || (status.ends() > 1 && status.last_crash().filter(is_short).is_some_and(is_recent))
 }
 
 /// Whether the slots of these tasks stay as they are at `now`.
-pub fn is_settled(tasks: &Tasks, now: Timestamp) -> bool {
-    tasks.last_failure.is_none_or(|at| now.since(at) >= RECENT)
+pub fn is_settled(tasks: &Tasks, (now, ahead): (Timestamp, Duration)) -> bool {
+    tasks.last_failure.is_none_or(|at| now.since(at.after(ahead)) >= RECENT)
 }
 
 /// The slots of a service: one for each live task, and one for a place whose last task ended without a successor, if
-/// tasks are `wanted`.
-pub fn of_service(tasks: &Tasks, nodes: &HashMap<NodeId, usize>, wanted: bool, now: Timestamp) -> Vec<Slot> {
+/// tasks are `wanted`. Statuses have the time of day of their nodes, and `now` is `ahead` of that.
+pub fn of_service(
+    tasks: &Tasks,
+    nodes: &HashMap<NodeId, usize>,
+    wanted: bool,
+    (now, ahead): (Timestamp, Duration),
+) -> Vec<Slot> {
     let (mut slots, mut at) = (Vec::new(), 0);
+    let age = |task: &Task| now.since(task.status.at.after(ahead));
     for place in tasks.chunk_by(|a, b| place_of(a) == place_of(b)) {
         // Failures of another version of the service say nothing about this one.
         let failures = |version: u64| {
-            let recent = place.iter().filter(|task| now.since(task.status.at) < RECENT && task.spec_version == version);
+            let recent = place.iter().filter(|task| age(task) < RECENT && task.spec_version == version);
             recent.filter(|task| Condition::of(task.status.state) == Condition::Failing).count()
         };
         let slot = |i: usize, condition| Slot {
@@ -70,7 +78,7 @@ pub fn of_service(tasks: &Tasks, nodes: &HashMap<NodeId, usize>, wanted: bool, n
         for i in &live {
             let condition = match Condition::of(place[*i].status.state) {
                 _ if place[*i].is_stopped() => Condition::Off,
-                _ if fails_in_place(&place[*i], now) => Condition::Failing,
+                _ if fails_in_place(&place[*i], now, ahead) => Condition::Failing,
                 Condition::Running if place[*i].in_place().is_some() && !place[*i].is_ready() => Condition::Starting,
                 Condition::Starting if is_stuck(&place[*i]) => Condition::Failing,
                 condition => condition,
@@ -78,7 +86,7 @@ pub fn of_service(tasks: &Tasks, nodes: &HashMap<NodeId, usize>, wanted: bool, n
             // Each replacement waits for a moment, until the scheduler has placed it or says why it cannot.
             let is_new = condition == Condition::Starting
                 || (condition == Condition::Waiting && place[*i].status.reason.is_none())
-                || (condition == Condition::Running && now.since(place[*i].status.at) < STABLE);
+                || (condition == Condition::Running && age(&place[*i]) < STABLE);
             let keeps_failing = is_new && failures(place[*i].spec_version) > 1;
             slots.push(slot(*i, if keeps_failing { Condition::Failing } else { condition }));
         }

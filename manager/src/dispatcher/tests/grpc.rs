@@ -108,7 +108,7 @@ fn manager(
         leadership.subscribe(),
         links.clone(),
         Timing::default(),
-        Arc::new(|| Timestamp(1)),
+        super::clocks_at(Timestamp(1)),
     ));
     let relay = Arc::new(Relay::new(dispatcher.clone(), links));
     let streams = Streams::new(watch::channel(address).1, relay.clone());

@@ -58,7 +58,7 @@ impl World {
     }
 
     fn start(store: Arc<FakeStore>, leadership: Leadership, managers: Arc<FakeManagers>, timing: Timing) -> Self {
-        let (leadership, clock) = (watch::Sender::new(leadership), Arc::new(|| Timestamp(7)));
+        let (leadership, clock) = (watch::Sender::new(leadership), clocks_at(Timestamp(7)));
         let dispatcher = Arc::new(Dispatcher::new(store.clone(), leadership.subscribe(), managers, timing, clock));
         let stop = CancellationToken::new();
         let (run, until) = (dispatcher.clone(), stop.clone());
@@ -173,4 +173,10 @@ async fn eventually(mut done: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "the condition was not met within a minute");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// The time of day stands, and the cluster's time runs on from it.
+fn clocks_at(time: Timestamp) -> Clocks {
+    let began = Instant::now();
+    Clocks { cluster: Arc::new(move || time.after(began.elapsed())), wall: Arc::new(move || time) }
 }

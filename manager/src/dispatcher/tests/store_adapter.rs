@@ -91,7 +91,7 @@ async fn world(log: &Arc<Log>) -> (Arc<Dispatcher>, watch::Sender<Leadership>) {
         leadership.subscribe(),
         FakeManagers::alone(),
         Timing::default(),
-        Arc::new(|| Timestamp(1)),
+        super::clocks_at(Timestamp(1)),
     ));
     let run = dispatcher.clone();
     tokio::spawn(async move { run.run(CancellationToken::new()).await });

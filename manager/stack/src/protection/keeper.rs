@@ -11,11 +11,11 @@ use skep_backend::{ControlError, ControlPlane, Swarm};
 use skep_io::thread::Workers;
 use skep_operations::Backend;
 use skep_proto::chain;
+use skep_proto::model::Timestamp;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{Job, Points, Stage, Work};
-use skep_proto::model::{Clock, Timestamp};
 use skep_proto::text::clip;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -33,7 +33,6 @@ const POLL: Duration = Duration::from_millis(100);
 
 pub struct Keeper {
     swarm: Arc<dyn Swarm>,
-    clock: Clock,
     workers: Workers,
     /// Reaches images, and has a folder for their files.
     pub(super) engine: Option<(Backend, PathBuf)>,
@@ -52,13 +51,13 @@ pub(super) struct Run {
 impl Keeper {
     /// `scratch` is its own, on a disk.
     pub fn new(backend: Backend, scratch: PathBuf) -> Self {
-        let keeper = Self::without_images(Arc::clone(&backend.swarm), Arc::clone(&backend.clock), Workers::Threads);
+        let keeper = Self::without_images(Arc::clone(&backend.swarm), Workers::Threads);
         Self { engine: Some((backend, scratch)), ..keeper }
     }
 
     /// Where there is no engine, as in the simulation.
-    pub fn without_images(swarm: Arc<dyn Swarm>, clock: Clock, workers: Workers) -> Self {
-        Self { swarm, clock, workers, engine: None, shared: Mutex::default() }
+    pub fn without_images(swarm: Arc<dyn Swarm>, workers: Workers) -> Self {
+        Self { swarm, workers, engine: None, shared: Mutex::default() }
     }
 
     pub async fn run(self, stop: CancellationToken) {
@@ -88,7 +87,8 @@ impl Keeper {
         let (mut runs, mut images, mut looked) = (BTreeMap::new(), ImageKeeper::default(), None);
         while self.leading().is_some_and(|(present, own)| own == term && Arc::ptr_eq(&present, &control)) {
             // Schedules have whole minutes.
-            let (state, minute) = (control.state(), (self.clock)().0 / 60_000);
+            let state = control.state();
+            let minute = state.now().0 / 60_000;
             if looked.replace((state.index(), minute)) != looked && state.managers_support(Feature::StackProtection) {
                 self.engine.iter().for_each(|(backend, _)| images.look(backend, &*state));
                 self.schedule(&*control, &*state).await;
@@ -129,7 +129,7 @@ impl Keeper {
         stack: &str,
         may_write: bool,
     ) -> Result<(), StackError> {
-        let (before, now) = (state.points(stack)?, (self.clock)());
+        let (before, now) = (state.points(stack)?, state.now());
         if before.running().is_some() {
             return Ok(());
         }
@@ -260,17 +260,15 @@ impl Run {
     }
 
     pub fn stacks(&self) -> Result<Stacks, StackError> {
-        let Keeper { swarm, clock, workers, engine, .. } = &*self.keeper;
+        let Keeper { swarm, workers, engine, .. } = &*self.keeper;
         match engine {
             Some((backend, _)) => Stacks::new(backend.clone()),
-            None => {
-                Ok(Stacks::without_images(Arc::clone(&self.control), swarm.status().node, Arc::clone(clock), *workers))
-            }
+            None => Ok(Stacks::without_images(Arc::clone(&self.control), swarm.status().node, *workers)),
         }
     }
 
     pub fn now(&self) -> Timestamp {
-        (self.keeper.clock)()
+        self.control.state().now()
     }
 }
 

@@ -39,6 +39,8 @@ pub enum Hardship {
     Hiccups,
     /// Each flush of a worker takes 8 s.
     HungDisk,
+    /// The leader's clock is ten minutes ahead for three seconds, so the log's time is ahead from then on.
+    ClockAhead,
     /// The leader loses power.
     DeadLeader,
     /// A worker loses power.
@@ -82,7 +84,9 @@ impl Ordeal {
         // The silence of a single worker looks like its death.
         let survivors = workers.len().saturating_sub(wanted.iter().filter(|one| one.is_death()).count());
         let mut victim = |hardship| match hardship {
-            Hardship::SlowDisks | Hardship::Distance | Hardship::Hiccups => Some(Arc::clone(&leader)),
+            Hardship::SlowDisks | Hardship::Distance | Hardship::Hiccups | Hardship::ClockAhead => {
+                Some(Arc::clone(&leader))
+            }
             Hardship::Blips => (followers.is_empty() && survivors >= 2).then(|| Arc::clone(&leader)),
             Hardship::CutLink | Hardship::DeadLeader if followers.len() < 2 => None,
             Hardship::DeadLeader => Some(Arc::clone(&leader)),
@@ -129,6 +133,7 @@ impl Faults {
             let (is_due, duration) = match hardship {
                 Hardship::Blips => (second.is_multiple_of(30), Duration::from_secs(10)),
                 Hardship::Hiccups => (second.is_multiple_of(8), Duration::from_secs(1)),
+                Hardship::ClockAhead => (second == 0, Duration::from_secs(3)),
                 _ => (second == if hardship.is_death() { DEATH } else { 0 }, FOR_GOOD),
             };
             if !is_due {
@@ -150,6 +155,7 @@ impl Faults {
                     strike.affect(machine, Sequel::Port);
                 }
                 Hardship::Hiccups => present_leader.iter().for_each(|leader| strike.set_pace(leader, Pace::Paused)),
+                Hardship::ClockAhead => strike.change_clock(machine, 600_000, 100),
                 Hardship::DeadLeader | Hardship::DeadWorker => strike.power_off(machine)?,
                 Hardship::DeadDaemon => strike.kill(machine),
             }

@@ -125,6 +125,10 @@ impl<'sim> Strike<'_, 'sim> {
 
     pub fn set_clock(&mut self, machine: &Arc<Machine>) {
         let (jump_ms, speed) = (self.rng.random_range(-60_000..60_000), self.rng.random_range(0..3) * 75);
+        self.change_clock(machine, jump_ms, speed);
+    }
+
+    pub fn change_clock(&mut self, machine: &Arc<Machine>, jump_ms: i64, speed: i64) {
         trace::note(format_args!("  by {jump_ms} ms, then at {speed} %"));
         let changed = lock(&machine.clock).changed(jump_ms, speed);
         *lock(&machine.clock) = changed;

@@ -14,7 +14,6 @@ use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode,
 
 use super::own_secrets;
 use crate::machine::Machine;
-use crate::machine::clock::WallClock;
 use crate::machine::containers::{Program, secrets_of, volumes_of};
 use crate::observed::Observed;
 use crate::work::specs::{SHARED_VOLUME, STACK};
@@ -61,8 +60,6 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
         let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
     }
-    // The log's time never goes back. After a leader's clock was ahead, timers begin to run when that time has come.
-    ensure!(state.now() <= WallClock::TRUE.now(), "the log's time is ahead");
     // The leader ends an apply whose manager was cut off, but only after a minute.
     no_apply_is(ApplyStage::Storing, state)?;
     check(world)

@@ -17,7 +17,6 @@ use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
 
 use super::Invariant;
-use crate::machine::clock::WallClock;
 use crate::machine::containers::{Deed, volumes_of};
 use crate::machine::{Machine, lock};
 use crate::observed::Observed;
@@ -113,9 +112,7 @@ impl Invariant for TrueFindings {
 impl TrueFindings {
     fn look(&mut self, world: &World) {
         let is_judged = world.ordeal.is_some() || world.is_calm(Duration::ZERO);
-        // After a leader's clock was ahead, the cluster's time hardly advances, and no trouble gets older.
-        let state = world.state.as_ref().filter(|state| is_judged && state.now() <= WallClock::TRUE.now());
-        let present = state.map(|state| troubles(world, state));
+        let present = if is_judged { world.state.as_ref().map(|state| troubles(world, state)) } else { None };
         let since = |trouble| (self.troubles.get(&trouble).copied().unwrap_or_else(sys::elapsed), trouble);
         self.troubles = present.into_iter().flatten().map(since).map(|(since, trouble)| (trouble, since)).collect();
         let (Some(leader), answer) = (world.leader(), Arc::clone(&self.answer)) else { return };

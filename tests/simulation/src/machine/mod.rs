@@ -150,12 +150,7 @@ impl Machine {
             stop: stop.clone(),
         };
         *lock(&self.daemon) = Some(daemon);
-        let machine = Arc::clone(&self);
-        let keeper = skep_stack::protection::Keeper::without_images(
-            swarm.clone(),
-            Arc::new(move || lock(&machine.clock).now()),
-            disk::WORKERS,
-        );
+        let keeper = skep_stack::protection::Keeper::without_images(swarm.clone(), disk::WORKERS);
         tokio::spawn(keeper.run(stop.clone()));
         swarm.keep_resuming(stop).await;
     }

@@ -15,7 +15,6 @@ use skep_stack::{Answer, Request, Revision, StackError, Stacks};
 
 use super::Client;
 use super::specs::{self, STACK, pick};
-use crate::machine::clock::WallClock;
 use crate::machine::containers::Program;
 use crate::machine::{disk, lock};
 use crate::situation::Situation;
@@ -101,7 +100,7 @@ impl Client {
     }
 
     pub(super) fn stacks(&self) -> Stacks {
-        Stacks::without_images(Arc::clone(&self.control), self.node, Arc::new(|| WallClock::TRUE.now()), disk::WORKERS)
+        Stacks::without_images(Arc::clone(&self.control), self.node, disk::WORKERS)
     }
 }
 
