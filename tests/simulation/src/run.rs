@@ -1,7 +1,7 @@
 //! One seed, from the first node to the last check.
 //!
 //! ```text
-//! form the cluster ─► deploy ─► storm ─► converge ─┬─► stay quiet ─► remove all ─► nothing left
+//! form the cluster ─► deploy ─► storm ─► converge ─┬─► fail releases ─► stay quiet ─► remove all ─► nothing left
 //!                                           ▲      ├─► ordeal, once ─┐
 //!                                           │      └─► accident ─────┤
 //!                                           └────────────────────────┘
@@ -21,11 +21,12 @@ use turmoil::Sim;
 use crate::faults::Faults;
 use crate::faults::accidents::{Accident, Saved};
 use crate::faults::hardships::{Hardship, Ordeal};
-use crate::invariants::{self, Invariant, convergence, no_leftovers, progress};
+use crate::invariants::{self, Invariant, convergence, no_leftovers, progress, releases};
 use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::scenario::{AROUND_ACCIDENT, Event, Kind, SPARES, STORM, Scenario};
 use crate::situation::Situation;
+use crate::work::project::Flaw;
 use crate::work::{Operation, Phase, nodes};
 use crate::world::World;
 use crate::{sys, trace};
@@ -41,6 +42,9 @@ const QUIET: Duration = Duration::from_secs(15);
 
 /// A task starts after this time although its dependency does not run.
 const DEPENDENCY_WAIT: Duration = Duration::from_secs(60);
+
+/// How long a user waits for the verdict on a release, beyond the time after which it has stalled.
+const VERDICT: Duration = Duration::from_secs(90);
 
 /// The seconds that hardships last at least. After a death they last until the findings have been judged.
 const ORDEAL: (u64, u64) = (45, 100);
@@ -94,6 +98,7 @@ impl Run<'_> {
             self.suffer(accident, saved, &scenario.events, STORM + 2 * number * AROUND_ACCIDENT)?;
             self.converge()?;
         }
+        self.fail_releases(&scenario.flaws)?;
         self.stay_quiet()?;
         if scenario.has_long_history {
             self.complete(Phase::Churn)?;
@@ -182,6 +187,19 @@ impl Run<'_> {
             self.invariants.iter_mut().for_each(|one| one.on_new_history());
         }
         Ok(())
+    }
+
+    /// In the storm, the next release or a fault mostly comes before the verdict.
+    fn fail_releases(&mut self, flaws: &[Flaw]) -> Result<(), Failed> {
+        for flaw in flaws.iter().flat_map(|flaw| [None, Some(*flaw)]) {
+            self.complete(Phase::Release(flaw))?;
+            let stall = if flaw == Some(Flaw::UnhealthyDatabase) { releases::STALL } else { Duration::ZERO };
+            let deadline = sys::elapsed() + stall + VERDICT;
+            while works(releases::is_open(&self.world))? && sys::elapsed() < deadline {
+                self.pass(Duration::from_secs(1))?;
+            }
+        }
+        if flaws.is_empty() { Ok(()) } else { self.converge() }
     }
 
     fn converge(&mut self) -> Result<(), Failed> {

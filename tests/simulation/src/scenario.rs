@@ -14,6 +14,7 @@ use crate::faults::Fault;
 use crate::faults::accidents::Accident;
 use crate::faults::hardships::Hardship;
 use crate::work::Operation;
+use crate::work::project::Flaw;
 
 /// How long faults and operations happen.
 pub const STORM: Duration = Duration::from_secs(60);
@@ -44,6 +45,8 @@ pub struct Scenario {
     pub hardships: Vec<Hardship>,
     /// They follow those, one after the other.
     pub accidents: Vec<Accident>,
+    /// At last, without faults, a release with each of these follows one that works.
+    pub flaws: Vec<Flaw>,
     /// Whether a service is updated many times at the end.
     pub has_long_history: bool,
     /// By time. Those after the storm surround the accidents.
@@ -120,6 +123,7 @@ impl Scenario {
         let (has_long_history, keeps_log) =
             (rng.random_ratio(1, 8), rng.random_ratio(if accidents.is_empty() { 1 } else { 4 }, 8));
         let unshared_nodes = *[0, usize::MAX, managers + workers - 1].choose(rng).expect("there are some");
+        let flaws = draw_flaws(rng);
         Self {
             managers,
             workers,
@@ -129,6 +133,7 @@ impl Scenario {
             unshared_nodes,
             hardships,
             accidents,
+            flaws,
             has_long_history,
             events,
         }
@@ -152,4 +157,10 @@ fn draw_accidents(rng: &mut StdRng) -> Vec<Accident> {
         drawn.extend(again.or(Accident::value_variants().choose(rng).copied()));
     }
     drawn
+}
+
+/// In one seed of three.
+fn draw_flaws(rng: &mut StdRng) -> Vec<Flaw> {
+    let count = if rng.random_ratio(1, 3) { rng.random_range(1..=3) } else { 0 };
+    Flaw::value_variants().choose_multiple(rng, count).copied().collect()
 }

@@ -37,6 +37,7 @@ pub enum Situation {
     ReleaseUndone,
     ReleaseSuperseded,
     LossRefused,
+    DatabaseReturned,
     BackupExpired,
     OutageReported,
     LostVolumeReported,

@@ -22,8 +22,12 @@ use crate::sys;
 
 /// How long a program runs until it ends or is healthy.
 const WARM_UP: Duration = Duration::from_millis(1500);
+/// How long a conversion of data takes.
+const CONVERSION: Duration = Duration::from_secs(40);
 /// Docker's default grace period, after which a program that ignores its signal is killed.
 const GRACE: Duration = Duration::from_secs(10);
+/// The versions of a database have one repository, so the tag names their program.
+pub const DATABASE: &str = "database:";
 
 /// What an image does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +35,8 @@ pub enum Program {
     Serves,
     /// It has a health check, which soon passes.
     WarmsUp,
+    /// It has a health check, which passes when it has converted its data.
+    Converts,
     IgnoresSignals,
     Completes,
     Crashes,
@@ -49,6 +55,7 @@ impl Program {
         match self {
             Self::Serves => "serves",
             Self::WarmsUp => "warms-up",
+            Self::Converts => "converts",
             Self::IgnoresSignals => "ignores-signals",
             Self::Completes => "completes",
             Self::Crashes => "crashes",
@@ -59,12 +66,20 @@ impl Program {
     }
 
     pub fn of(spec: &TaskSpec) -> Self {
-        let mut all = Self::GOOD.into_iter().chain(Self::BAD).chain([Self::Completes]);
-        all.find(|program| spec.containers[0].image.starts_with(program.image())).unwrap_or(Self::Missing)
+        Self::of_image(&spec.containers[0].image)
+    }
+
+    pub fn of_image(image: &str) -> Self {
+        let mut all = Self::GOOD.into_iter().chain(Self::BAD).chain([Self::Completes, Self::Converts]);
+        all.find(|program| image.trim_start_matches(DATABASE).starts_with(program.image())).unwrap_or(Self::Missing)
+    }
+
+    pub fn works(self) -> bool {
+        !Self::BAD.contains(&self)
     }
 
     fn has_health_check(self) -> bool {
-        matches!(self, Self::WarmsUp | Self::NeverHealthy)
+        matches!(self, Self::WarmsUp | Self::Converts | Self::NeverHealthy)
     }
 }
 
@@ -73,6 +88,7 @@ pub enum Deed {
     Started(TaskUnit),
     /// It ran, and was not unhealthy.
     Stopped(TaskUnit),
+    StoppedUnhealthy(TaskUnit),
     /// It was not started, because one of its networks did not appear in the view.
     LackedNetwork(TaskUnit),
 }
@@ -82,6 +98,7 @@ impl fmt::Display for Deed {
         let (verb, unit) = match self {
             Self::Started(unit) => ("started", unit),
             Self::Stopped(unit) => ("stops", unit),
+            Self::StoppedUnhealthy(unit) => ("stops the unhealthy", unit),
             Self::LackedNetwork(unit) => ("lacks a network for", unit),
         };
         write!(f, "{verb} {}.{} {}", unit.spec.service_name, unit.task.slot, unit.task.id)
@@ -166,12 +183,15 @@ impl Runtime {
         inner.running.retain(|id, _| self.node.is_running(id.0));
         let volumes = inner.running.values().flat_map(|(unit, _)| volumes_of(&unit.spec.task));
         volumes.filter(|name| !self.disk.is_frozen(name)).for_each(|name| self.disk.write(name));
-        for (id, (unit, _)) in inner.running.iter().filter(|(_, (_, since))| sys::elapsed() >= *since + WARM_UP) {
+        for (id, (unit, since)) in inner.running.iter().filter(|(_, (_, since))| sys::elapsed() >= *since + WARM_UP) {
             let is_starting = self.health(*id) == Some(Some(HealthStatus::Starting));
             match Program::of(&unit.spec.task) {
                 Program::Completes => self.node.end(*id, Exit { cause: Some(Cause::Exited), ..Exit::default() }),
                 Program::Crashes => self.node.end(*id, Exit { code: 1, cause: Some(Cause::Exited), ..Exit::default() }),
                 Program::WarmsUp if is_starting => self.node.set_health(*id, HealthStatus::Healthy),
+                Program::Converts if is_starting && sys::elapsed() >= *since + CONVERSION => {
+                    self.node.set_health(*id, HealthStatus::Healthy);
+                }
                 Program::NeverHealthy if is_starting => self.node.set_health(*id, HealthStatus::Unhealthy),
                 _ => {}
             }
@@ -201,9 +221,9 @@ impl Runtime {
 
     fn record_stop(&self, task: TaskId) {
         let mut inner = lock(&self.inner);
-        let is_sound = self.health(task).is_some_and(|health| health != Some(HealthStatus::Unhealthy));
-        let unit = inner.running.get(&task).filter(|_| is_sound).map(|(unit, _)| Deed::Stopped(unit.clone()));
-        inner.deeds.extend(unit);
+        let (Some(health), Some((unit, _))) = (self.health(task), inner.running.get(&task).cloned()) else { return };
+        let is_unhealthy = health == Some(HealthStatus::Unhealthy);
+        inner.deeds.push(if is_unhealthy { Deed::StoppedUnhealthy(unit) } else { Deed::Stopped(unit) });
     }
 }
 

@@ -3,6 +3,7 @@
 pub mod nodes;
 mod objects;
 mod phases;
+pub mod project;
 pub mod protection;
 pub mod specs;
 mod stacks;
@@ -79,8 +80,10 @@ pub struct Ledger {
     pub changes_roles: bool,
     /// The acknowledged releases, by number.
     pub releases: BTreeMap<u64, Images>,
-    /// A user has accepted that the database starts without its data.
-    pub accepts_loss: bool,
+    /// The storage on which a user has let the database start without its data, by its name in the file.
+    pub accepted_losses: BTreeSet<String>,
+    /// Whether the last Compose file had a database.
+    pub has_database: Option<bool>,
     /// The storm is over, and users break nothing more.
     pub is_recovering: bool,
     /// The managers may have forgotten moves and failovers of volumes.

@@ -15,6 +15,7 @@ use skep_proto::model::{
 };
 use tokio::sync::oneshot;
 
+use super::project::Flaw;
 use super::specs::{self, NETWORKS, named};
 use super::{Client, report, volumes};
 use crate::invariants::acknowledged;
@@ -31,6 +32,8 @@ pub enum Phase {
     Deploy,
     /// Undoes what users broke on purpose: drained nodes and bad images. Removes nodes that no machine is.
     Recover,
+    /// Applies the Compose project.
+    Release(Option<Flaw>),
     /// Creates the services by which an ordeal is judged.
     Witness { doomed: Option<NodeId> },
     /// Removes them.
@@ -58,6 +61,7 @@ impl Phase {
             let outcome = match self {
                 Self::Deploy => client.deploy().await,
                 Self::Recover => client.recover(&members, &homes).await,
+                Self::Release(flaw) => client.replace_stack(flaw).await.map(drop),
                 Self::Witness { doomed } => client.create_witnesses(doomed).await,
                 Self::Dismiss => client.remove_witnesses().await,
                 Self::GiveUp => client.remove_failing().await,

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use rand::Rng;
-use rand::rngs::StdRng;
-use serde_json::json;
 use skep_backend::ControlError;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
@@ -14,8 +13,8 @@ use skep_proto::model::feature::Feature;
 use skep_stack::{Answer, Request, Revision, StackError, Stacks};
 
 use super::Client;
-use super::specs::{self, STACK, pick};
-use crate::machine::containers::Program;
+use super::project::{Flaw, Project};
+use super::specs::{STACK, pick};
 use crate::machine::{disk, lock};
 use crate::situation::Situation;
 use crate::trace;
@@ -43,7 +42,11 @@ impl Client {
         let revisions = self.stacks().revisions(STACK).await.map_err(refusal)?;
         let mut request = match Revision::previous(&revisions).zip(revisions.last()) {
             Some((previous, last)) if self.rng.random_ratio(1, 5) => Request::of_rollback(previous, last),
-            Some(_) | None => self.request(revisions.last(), true),
+            Some(_) | None => {
+                let mut flaws = Flaw::value_variants().to_vec();
+                flaws.retain(|_| self.rng.random_ratio(1, 14));
+                self.request(revisions.last(), &flaws)
+            }
         };
         request.how = How { force: false, prune: pick(&[Prune::Owned, Prune::Doubtful], &mut self.rng) };
         let patience = if self.rng.random_ratio(1, 5) {
@@ -66,15 +69,25 @@ impl Client {
         if !last.has_ended {
             trace::fail(crate::invariants::releases::NAME, anyhow::anyhow!("an apply does not end: {last:?}"));
         }
+        self.replace_stack(None).await
+    }
+
+    /// Applies a file, and accepts all that it removes. Returns whether the cluster has taken it.
+    pub(super) async fn replace_stack(&mut self, flaw: Option<Flaw>) -> Result<bool, ControlError> {
         let revisions = self.stacks().revisions(STACK).await.map_err(refusal)?;
-        let request =
-            Request { how: How { force: false, prune: Prune::Labelled }, ..self.request(revisions.last(), false) };
+        let how = How { force: false, prune: Prune::Labelled };
+        let request = Request { how, ..self.request(revisions.last(), flaw.as_slice()) };
         Ok(self.submit(request, true).await?.accepted.is_some())
     }
 
-    fn request(&mut self, last: Option<&Revision>, may_break: bool) -> Request {
+    fn request(&mut self, last: Option<&Revision>, flaws: &[Flaw]) -> Request {
         let is_current = self.control.state().nodes().iter().all(|node| node.supports(Feature::Stacks));
-        let text = file(is_current, may_break, &mut self.rng).to_string();
+        // The database comes and goes, but most files are like the one before.
+        let had_database = lock(&self.ledger).has_database.unwrap_or_else(|| self.rng.random_ratio(2, 3));
+        let changes = self.rng.random_ratio(1, 6);
+        let has_database = had_database != changes || flaws.iter().any(|flaw| flaw.needs_database());
+        lock(&self.ledger).has_database = Some(has_database);
+        let text = Project { is_current, has_database, flaws }.file(&mut self.rng).to_string();
         let directory = pick(&["/home/site", "/ci/site"], &mut self.rng);
         request(STACK, directory, text, last)
     }
@@ -88,7 +101,7 @@ impl Client {
             trace::reach(Situation::LossRefused);
             if consents {
                 request.accepted_losses = answer.open_losses().iter().map(|loss| loss.name.clone()).collect();
-                lock(&self.ledger).accepts_loss = true;
+                lock(&self.ledger).accepted_losses.extend(request.accepted_losses.clone());
                 answer = self.stacks().apply(request).await.map_err(refusal)?;
             }
         }
@@ -102,35 +115,6 @@ impl Client {
     pub(super) fn stacks(&self) -> Stacks {
         Stacks::without_images(Arc::clone(&self.control), self.node, disk::WORKERS)
     }
-}
-
-/// The database changes its name, and now and then its storage. Earlier releases get the web server alone.
-fn file(is_current: bool, may_break: bool, rng: &mut StdRng) -> serde_json::Value {
-    let image = |good: &[Program], rng: &mut StdRng| {
-        let is_bad = may_break && rng.random_ratio(1, 6);
-        specs::image(pick(if is_bad { &[Program::Crashes, Program::Missing] } else { good }, rng), rng)
-    };
-    let mut services =
-        json!({"web": {"image": image(&Program::GOOD, rng), "configs": ["settings"], "restart": "on-failure"}});
-    if rng.random() {
-        services["worker"] = json!({"image": image(&Program::GOOD, rng), "restart": "always"});
-    }
-    if is_current {
-        let (db, storage) =
-            (pick(&["db", "postgres"], rng), pick(&["./db", "./db", "./db", "./db", "./pg", "data"], rng));
-        let program = specs::image(pick(&Program::GOOD, rng), rng);
-        services[db] = json!({"image": program, "restart": "unless-stopped", "volumes": [format!("{storage}:/data")]});
-        services["web"]["depends_on"] = json!({db: {"condition": "service_started"}});
-        let migration = image(&[Program::Completes], rng);
-        if rng.random() {
-            services["web"]["x-pre-deploy"] = json!({"image": migration, "command": "migrate"});
-        } else {
-            services["migrate"] = json!({"image": migration, "depends_on": [db]});
-            services["web"]["depends_on"]["migrate"] = json!({"condition": "service_completed_successfully"});
-        }
-    }
-    let settings = json!({"content": rng.random_range(0..3).to_string()});
-    json!({"services": services, "configs": {"settings": settings}, "volumes": {"data": null}})
 }
 
 pub(super) fn refusal(error: StackError) -> ControlError {
