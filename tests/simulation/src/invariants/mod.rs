@@ -4,6 +4,7 @@ pub mod acknowledged;
 mod cluster_version;
 mod consent;
 pub mod convergence;
+mod harmless_undo;
 mod justified_stops;
 mod kept_backups;
 mod known_networks;
@@ -81,6 +82,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(cluster_version::ClusterVersion),
         Box::new(left_workers::LeftWorkers),
         Box::<releases::Releases>::default(),
+        Box::<harmless_undo::HarmlessUndo>::default(),
         Box::<consent::Consent>::default(),
         Box::new(progress::Progress),
         Box::<no_harm::NoHarm>::default(),
