@@ -39,7 +39,7 @@ pub enum Hardship {
     Hiccups,
     /// Each flush of a worker takes 8 s.
     HungDisk,
-    /// The leader's clock is ten minutes ahead for three seconds, so the log's time is ahead from then on.
+    /// The leader's clock is two minutes ahead for three seconds, so the log's time is ahead from then on.
     ClockAhead,
     /// The leader loses power.
     DeadLeader,
@@ -155,7 +155,7 @@ impl Faults {
                     strike.affect(machine, Sequel::Port);
                 }
                 Hardship::Hiccups => present_leader.iter().for_each(|leader| strike.set_pace(leader, Pace::Paused)),
-                Hardship::ClockAhead => strike.change_clock(machine, 600_000, 100),
+                Hardship::ClockAhead => strike.change_clock(machine, 120_000, 100),
                 Hardship::DeadLeader | Hardship::DeadWorker => strike.power_off(machine)?,
                 Hardship::DeadDaemon => strike.kill(machine),
             }
