@@ -24,6 +24,7 @@ mod plans;
 pub mod progress;
 pub mod releases;
 mod routes;
+mod running_time;
 mod same_state;
 mod sound_nodes;
 mod true_findings;
@@ -85,6 +86,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<harmless_undo::HarmlessUndo>::default(),
         Box::<consent::Consent>::default(),
         Box::new(progress::Progress),
+        Box::<running_time::RunningTime>::default(),
         Box::<no_harm::NoHarm>::default(),
         Box::<true_findings::TrueFindings>::default(),
     ]
