@@ -1,4 +1,6 @@
-//! Recognises the commands of Compose that stop containers in order to remove them. Pure.
+//! Recognises what Compose is about to do to containers, by its command line or its requests. Pure.
+
+use http::Method;
 
 /// The options of `docker` and of Compose that come before the command and take the next word as their value.
 #[rustfmt::skip]
@@ -14,6 +16,30 @@ pub enum Removal {
     OfServices,
     /// `up`, `create` and `run` with `--remove-orphans`.
     OfOrphans,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Start,
+    Stop,
+    Restart,
+    Remove,
+}
+
+impl Change {
+    /// What a request asks for, and of which container.
+    pub fn of<'a>(method: &Method, path: &'a str) -> Option<(Self, &'a str)> {
+        let rest = path.strip_prefix("/containers/")?;
+        let (id, verb) = rest.split_once('/').unwrap_or((rest, ""));
+        let change = match (method, verb) {
+            (&Method::POST, "start") => Self::Start,
+            (&Method::POST, "stop") => Self::Stop,
+            (&Method::POST, "restart") => Self::Restart,
+            (&Method::DELETE, "") => Self::Remove,
+            _ => return None,
+        };
+        Some((change, id))
+    }
 }
 
 /// `arguments` are those of Compose's process, with the program.
@@ -62,6 +88,13 @@ mod tests {
         ] {
             assert_eq!(removal(&Vec::from_iter(line.split(' ').map(str::to_owned))), expected, "{line}");
         }
+    }
+
+    #[test]
+    fn a_request_that_only_reads_changes_nothing() {
+        assert_eq!(Change::of(&Method::POST, "/containers/a/restart"), Some((Change::Restart, "a")));
+        assert_eq!(Change::of(&Method::DELETE, "/containers/a"), Some((Change::Remove, "a")));
+        assert_eq!(Change::of(&Method::GET, "/containers/a/restart"), None);
     }
 
     proptest! {

@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, StatusCode};
 use skep_backend::state::ClusterState;
 use skep_operations::applied;
 use skep_proto::labels::{OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::action::Action;
 use skep_proto::model::{ContainerId, NodeId, Service, Task};
 
-use super::commands::{self, Removal};
+use super::commands::{self, Change, Removal};
 use super::{is_applied, is_compose};
 use crate::HttpEngines;
 use crate::error::ApiError;
@@ -84,35 +84,31 @@ pub(crate) fn begin_command(
 
 /// Sees Compose's requests about the containers of stacks, before they go to their nodes.
 pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) -> Response {
-    let path = request.uri().path().strip_prefix("/containers/").unwrap_or_default();
-    let (id, verb) = path.split_once('/').unwrap_or((path, ""));
-    let is_removal = request.method() == Method::DELETE;
-    let found = match app.control() {
-        Ok(control)
-            if is_compose(request.headers()) && (is_removal || ["start", "stop", "restart"].contains(&verb)) =>
-        {
-            find(&*control.state(), id)
-        }
-        Ok(_) | Err(_) => None,
+    let asked = Change::of(request.method(), request.uri().path());
+    let (Some((change, id)), true, Ok(control)) = (asked, is_compose(request.headers()), app.control()) else {
+        return next.run(request).await;
     };
+    let found = find(&*control.state(), id);
     let Some((project, service, task)) = found else { return next.run(request).await };
     app.compose.note_request(&project, request.extensions().get(), false);
     let has_ended = task.status.state.is_terminal();
-    let answer = match (verb, service.spec.task.restarts_in_place) {
-        _ if is_removal => Some(refuse(&app, &project, of_removal(&project)).await),
-        ("stop", _) if has_ended || task.is_stopped() => None,
-        ("stop", true) => match app.compose.note_stop(&project, &task) {
+    let answer = match (change, service.spec.task.restarts_in_place) {
+        (Change::Remove, _) => Some(refuse(&app, &project, of_removal(&project)).await),
+        (Change::Stop, _) if has_ended || task.is_stopped() => None,
+        (Change::Stop, true) => match app.compose.note_stop(&project, &task) {
             Ok(()) => None,
             Err(refusal) => Some(refuse(&app, &project, refusal).await),
         },
-        ("stop", false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
-        ("start", false) if !has_ended => None,
+        (Change::Stop, false) => Some(refuse(&app, &project, of_stop(&service.spec.annotations.name)).await),
+        (Change::Start, false) if !has_ended => None,
         // With Swarm's life cycle, a container runs only once.
-        (_, false) => Some(match app.backend.perform(&Action::Restart { service: service.id.to_string() }).await {
-            Ok(_) => StatusCode::NO_CONTENT.into_response(),
-            Err(error) => ApiError::from(error).into_response(),
-        }),
-        (_, true) => None,
+        (Change::Start | Change::Restart, false) => {
+            Some(match app.backend.perform(&Action::Restart { service: service.id.to_string() }).await {
+                Ok(_) => StatusCode::NO_CONTENT.into_response(),
+                Err(error) => ApiError::from(error).into_response(),
+            })
+        }
+        (Change::Start | Change::Restart, true) => None,
     };
     match answer {
         Some(answer) => answer,
