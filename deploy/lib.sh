@@ -41,14 +41,23 @@ conda_packages() {
     printf '%s\n' "$*" >"$place/packages"
 }
 
-# `sudo` drops the PATH on which rustup put cargo.
+# VERSION: whether the cargo on the PATH is that one or a later one.
+has_cargo() {
+  local found
+  found=$(cargo --version 2>/dev/null | cut -d ' ' -f 2) && [ "$(printf '%s\n' "$1" "$found" | sort -V | head -n 1)" = "$1" ]
+}
+
+# `sudo` drops the PATH on which rustup put cargo, and the one that remains may have the distribution's older cargo.
 find_cargo() {
-  if ! command -v cargo >/dev/null; then
-    local home
-    home=$(getent passwd "${SUDO_USER:-$(id -un)}" | cut -d: -f6)
-    [ -x "$home/.cargo/bin/cargo" ] || fail 'cargo is missing: install Rust 1.92 or later (https://rustup.rs), then run this again'
+  local home wanted
+  wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$top/Cargo.toml")
+  ! has_cargo "$wanted" || return 0
+  home=$(getent passwd "${SUDO_USER:-$(id -un)}" | cut -d: -f6)
+  if [ -x "$home/.cargo/bin/cargo" ]; then
     export PATH="$home/.cargo/bin:$PATH" RUSTUP_HOME="${RUSTUP_HOME:-$home/.rustup}" CARGO_HOME="${CARGO_HOME:-$home/.cargo}"
   fi
+  has_cargo "$wanted" ||
+    fail "skep needs Rust $wanted or later, and found $(cargo --version 2>/dev/null || echo 'no cargo'): run \`rustup update\` or install rustup (https://rustup.rs), then run this again"
 }
 
 # Why a lab cannot run here, in one sentence; nothing when it can.
