@@ -332,6 +332,13 @@ impl LinkNames {
         format!("{}-v{vni:x}", self.prefix)
     }
 
+    pub fn is_temporary_vxlan(&self, name: &str) -> bool {
+        let digits = name.strip_prefix(&self.prefix).and_then(|rest| rest.strip_prefix("-v"));
+        digits
+            .and_then(|digits| u32::from_str_radix(digits, 16).ok())
+            .is_some_and(|vni| self.temporary_vxlan(vni) == name)
+    }
+
     /// Whether a link in the node's namespace belongs to a sandbox.
     pub fn is_sandbox_link(&self, name: &str) -> bool {
         name.strip_prefix(&self.prefix).is_some_and(|rest| {

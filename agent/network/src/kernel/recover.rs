@@ -190,7 +190,9 @@ fn remove_leftover_links(
         if ports.contains(&link.name) {
             // An older release created them without a group.
             requests.set_group(link.index, PORT_GROUP);
-        } else if names.is_sandbox_link(&link.name) && !known.contains(&link.name) {
+        } else if names.is_temporary_vxlan(&link.name)
+            || (names.is_sandbox_link(&link.name) && !known.contains(&link.name))
+        {
             requests.delete_link(&link.name);
         }
     }

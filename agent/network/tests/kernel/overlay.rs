@@ -108,7 +108,11 @@ async fn a_restart_keeps_everything_and_clearing_leaves_nothing() {
     let b = w.task(2, 1, None, net, "10.0.1.20/24").await;
     w.apply().await;
     assert!(reaches(&a.netns, "10.0.1.20"));
+    // A daemon that is killed while it makes a switch leaves this link.
+    let in_node = format!("nsenter --net={}", w.nodes[0].netns.display());
+    run(&format!("{in_node} ip link add skep-v100a type vxlan id 4106 dstport 4790"));
     w.restart(0);
+    assert!(!run(&format!("{in_node} ip link")).contains("skep-v100a"));
     assert!(reaches(&a.netns, "10.0.1.20"), "traffic must continue before a view arrives");
     assert_eq!(w.nodes[0].network.sandboxes().await, std::slice::from_ref(&a));
     w.apply().await;
