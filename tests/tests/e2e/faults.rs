@@ -239,8 +239,12 @@ fn after_a_power_failure_of_every_node_the_same_cluster_runs_the_same_services()
         Ok(())
     });
     assert_eq!(lab.docker("m3", "node ls -q").unwrap(), nodes);
-    lab.wait_for_running("m2", "web", 4);
-    assert!(lab.running("m2", "web").iter().all(|task| !tasks.contains(task)), "no task survives its node's power");
+    // Until a node has reported, the managers show it and its tasks as they were before the power failed.
+    eventually("new tasks run in place of all earlier ones", || {
+        let now = lab.running("m2", "web");
+        ensure!(now.len() == 4 && now.iter().all(|task| !tasks.contains(task)), "{now:?}");
+        Ok(())
+    });
     for node in lab.nodes() {
         eventually(&format!("{node} answers"), || lab.http(&node, 8080, "/health").map(drop));
     }
