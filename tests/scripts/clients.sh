@@ -149,7 +149,7 @@ find_kube_apiserver() {
 # Docker Compose 2 as COMPOSE. Version 5 builds only with buildx.
 find_compose() {
   conda_variable COMPOSE docker-compose=2.40.1 bin/docker-compose ||
-    left_out 'Docker Compose' "$by_conda" '^(build|compose|compose_habits|dockerfiles)::|^tokens::a_token_deploys'
+    left_out 'Docker Compose' "$by_conda" '^(build|compose|compose_habits|dockerfiles)::'
 }
 
 find_traefik() {
