@@ -11,6 +11,7 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceSpec, Timestamp};
+use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
 use super::StoredRelease;
@@ -151,13 +152,15 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
         Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
         Earlier::Service { .. } | Earlier::Network(_) => None,
     }));
-    let may_be_renamed = running.iter().any(|name| !release.services.contains_key(name));
+    let removed =
+        replaced.iter().filter(|one| running.contains(&one.name) && !release.services.contains_key(&one.name));
+    let removed = Vec::from_iter(removed.filter_map(Replaced::service).map(program));
     let earlier =
         BTreeSet::from_iter(StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs));
     let is_one_off = |name: &String, spec: &ServiceSpec| {
         let service = state.service_named(name);
-        let replaces_server =
-            running.contains(name) || service.as_ref().map_or(may_be_renamed, |one| is_running(one, state));
+        let replaces_server = running.contains(name)
+            || service.as_ref().map_or_else(|| removed.contains(&program(spec)), |one| is_running(one, state));
         let has_run_once =
             earlier.contains(name) || service.is_some_and(|one| crate::one_offs::has_completed(&one, state));
         let may_end = match spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default() {
@@ -168,6 +171,12 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
         !awaited.contains(name) && (spec.mode.is_job() || (may_end && !replaces_server && !spec.is_exposed()))
     };
     release.services.keys().filter(|name| specs.get(name).is_some_and(|spec| is_one_off(name, spec))).cloned().collect()
+}
+
+/// What a renamed service keeps: the repository of its image, and its command.
+fn program(spec: &ServiceSpec) -> Option<(String, &[String], &[String])> {
+    let container = spec.task.containers.first()?;
+    Some((container.image.parse::<Reference>().ok()?.name(), &container.command, &container.args))
 }
 
 fn is_running(service: &Service, state: &dyn ClusterState) -> bool {

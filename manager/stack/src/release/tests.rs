@@ -176,6 +176,20 @@ fn a_failed_one_off_undoes_nothing_unless_a_service_waits_for_it() {
 }
 
 #[test]
+fn a_new_service_without_restarts_is_a_one_off_unless_it_is_a_renamed_one() {
+    for (command, expected) in [("seed", "new=x:2"), ("work", "worker=x:1")] {
+        let mut fake = cluster("worker=x:0");
+        let runs = Rollout { wanted: 1, ready: 1, has_started: true, ..Rollout::default() };
+        fake.rollouts.extend([("x:1", runs), ("x:2", Rollout { ready: 0, has_given_up: true, ..runs })]);
+        fake.apply("services: {worker: {image: 'x:1', command: work}}");
+        pass(&mut fake, 100);
+        fake.apply(&format!("services: {{new: {{image: 'x:2', command: {command}}}}}"));
+        pass(&mut fake, 10);
+        assert_eq!(running(&fake), expected);
+    }
+}
+
+#[test]
 fn a_service_in_the_network_of_a_changed_one_is_judged_with_it() {
     let file = |vpn: &str| {
         format!(
