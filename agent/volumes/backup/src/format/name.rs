@@ -53,9 +53,6 @@ pub fn unescape(mut text: &str) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::OsStr;
-    use std::os::unix::ffi::OsStrExt;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -68,9 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_are_written_as_by_rustic_and_read_back(name in prop::collection::vec(any::<u8>(), 0..12)) {
-            let theirs = rustic_core::repofile::Node::new_node(OsStr::from_bytes(&name), Default::default(), Default::default());
-            prop_assert_eq!(escape(&name), theirs.name);
+        fn names_are_read_back(name in prop::collection::vec(any::<u8>(), 0..12)) {
             prop_assert_eq!(unescape(&escape(&name)), Some(name));
         }
 

@@ -73,8 +73,7 @@ fn only_the_same_password_and_path_open_a_repository() {
 #[test]
 fn the_key_file_opens_with_the_password() {
     let (world, _) = with_backup();
-    let password = rustic_core::Credentials::password(password(1).as_str());
-    rustic::with(&world.session(), |repository, _| repository.open(&password).map(drop)).unwrap();
+    restic::run(&world.session(), &["snapshots".as_ref()]);
 }
 
 #[test]

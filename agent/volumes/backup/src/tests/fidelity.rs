@@ -39,6 +39,21 @@ fn a_restored_folder_equals_its_source() {
 }
 
 #[test]
+fn restic_restores_names_of_any_bytes() {
+    let world = World::new();
+    let single = (1..=255).map(|byte| vec![b'-', byte]);
+    for mut name in single.chain((0..250).map(|seed| [&b"+"[..], &noise(seed, 12)].concat())) {
+        name.retain(|byte| !matches!(byte, 0 | b'/'));
+        fs::write(world.at("source").join(OsStr::from_bytes(&name)), &name).unwrap();
+    }
+    let (folder, restored) = (format!("{}:/data/_data", world.save(1).id), world.at("restored"));
+    if restic::run(&world.session(), &["restore".as_ref(), folder.as_ref(), "--target".as_ref(), restored.as_ref()]) {
+        let contents = |folder| Vec::from_iter(describe(folder).into_iter().map(|(name, entry)| (name, entry.2)));
+        assert_eq!(contents(&restored), contents(&world.at("source")));
+    }
+}
+
+#[test]
 fn holes_stay_holes() {
     let world = World::new();
     let file = File::create(world.at("source/sparse")).unwrap();

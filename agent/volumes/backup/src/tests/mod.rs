@@ -6,7 +6,7 @@ mod jobs;
 mod listings;
 mod locks;
 mod prune;
-mod rustic;
+mod restic;
 mod seeded;
 mod server;
 mod space;
@@ -117,10 +117,8 @@ impl World {
         self.run(VERIFY)
     }
 
-    /// By rustic_core, which shares no code with our writer.
     fn assert_valid(&self) {
-        let options = rustic_core::CheckOptions::default().read_data(true);
-        rustic::with(&self.session(), |repository, key| repository.open(key)?.check(options)?.is_ok()).unwrap();
+        restic::check(&self.session());
         assert_eq!(self.verify(), Ok(Outcome::Done));
     }
 

@@ -3,6 +3,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 
 use bytes::Bytes;
+use jiff::SignedDuration;
 
 use super::*;
 use crate::store::Store;
@@ -115,22 +116,28 @@ fn a_backup_that_cannot_be_read_whole_prevents_any_change() {
     assert_eq!([Kind::Index, Kind::Pack].map(|kind| BTreeSet::from_iter(world.files(kind))), before);
 }
 
+/// Release 0.3.0 pruned with the library rustic_core. Its worker saved a file of 6,000 bytes, then `kept` in its place,
+/// and removed the first backup, which marked that one's packs.
 #[test]
-fn this_release_and_earlier_ones_honour_each_others_marks() {
-    for is_ours_first in [true, false] {
-        let (world, backup) = partly_used();
-        let run = |is_ours, days: i32| match is_ours {
-            true => prune_after(days, &mut world.session()),
-            false => rustic::prune(&world.session(), if days > 0 { 0 } else { 24 }),
-        };
-        run(is_ours_first, 0).unwrap();
-        run(!is_ours_first, 0).unwrap();
-        assert!(stored(&world) > 270_000);
-        run(!is_ours_first, 2).unwrap();
-        assert!(stored(&world) < 25_000, "{is_ours_first}: {}", stored(&world));
-        world.assert_restores(&backup);
-        world.assert_valid();
-    }
+fn the_marks_of_release_0_3_0_are_honoured() {
+    let marked_at: jiff::Timestamp = "2027-01-03T06:17:25Z".parse().unwrap();
+    let world = World::new();
+    let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/marked-by-0.3.0");
+    assert!(
+        std::process::Command::new("cp").arg("-r").args([recorded, world.at("target")]).status().unwrap().success()
+    );
+    let stored_after = |hours| {
+        let mut session = world.session();
+        session.clock.offset = marked_at.duration_since(jiff::Timestamp::now()) + SignedDuration::from_hours(hours);
+        let pruned = hold(&session, Purpose::Delete, |lock| crate::prune::prune(&session, lock, Haste::None));
+        assert_eq!(pruned, Ok(Pruned::Done));
+        stored(&world)
+    };
+    assert!(stored_after(23) > 8_000);
+    assert!(stored_after(25) < 2_500);
+    world.restore(&Snapshots::load(&world.session()).unwrap().backups()[0].0.id).unwrap();
+    assert_eq!(fs::read(world.at("restored/kept")).unwrap().len(), 1000);
+    world.assert_valid();
 }
 
 #[test]

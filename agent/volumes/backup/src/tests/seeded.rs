@@ -158,8 +158,7 @@ impl Trial {
             bucket.prune().unwrap();
         }
         self.check();
-        let options = rustic_core::CheckOptions::default().read_data(true);
-        rustic::with(&bucket.session(), |repository, key| repository.open(key)?.check(options)?.is_ok()).unwrap();
+        restic::check(&bucket.session());
         for (backup, _) in Snapshots::load(&bucket.session()).unwrap().backups() {
             bucket.run(Job::Remove(removal(&backup))).unwrap();
         }
