@@ -1,7 +1,8 @@
 //! Finds and signals processes of a lab on the host.
 
 use std::path::Path;
-use std::process::Command;
+
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Processes of a node's containers, sorted: those in the lab's cgroup for that node.
 pub fn pids_of(cgroup: &str, node: &str) -> Vec<u64> {
@@ -57,12 +58,18 @@ fn processes(matches: impl Fn(&[String]) -> bool) -> Vec<u64> {
     all.filter(|pid| matches(&words(*pid))).collect()
 }
 
-/// Sends SIGKILL. Errors are ignored: the process may have ended already.
+/// Sends SIGKILL.
 pub fn kill(pid: u64) {
-    let _ = Command::new("kill").args(["-9", &pid.to_string()]).status();
+    signal(pid, Signal::KILL);
 }
 
 /// Sends SIGTERM, as systemd does to stop a service.
 pub fn terminate(pid: u64) {
-    let _ = Command::new("kill").arg(pid.to_string()).status();
+    signal(pid, Signal::TERM);
+}
+
+fn signal(pid: u64, signal: Signal) {
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("the number of a process");
+    // The process may have ended already.
+    _ = kill_process(pid, signal);
 }

@@ -22,8 +22,10 @@ pub mod process;
 pub mod registry;
 pub mod s3;
 pub mod session;
+pub mod sharing;
 pub mod small_disk;
 pub mod stand_ins;
+pub mod state;
 pub mod terminal;
 
 use std::ffi::OsStr;
@@ -41,7 +43,7 @@ use arguments::Arguments;
 
 /// For a cluster to reach an expected state. Generous, because machines that run tests are shared.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
-/// Shortest and longest pause between two checks. Most checks start a client, whose CPU time the cluster then lacks.
+/// Shortest and longest pause between two checks. Some checks start a client, whose CPU time the cluster then lacks.
 const POLL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
 
 /// The programs of one version of skep.
@@ -408,26 +410,6 @@ impl Lab {
         answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned()).context("no HTTP answer")
     }
 
-    /// Running tasks of a service whose desired state is running, as `ID NODE` lines.
-    pub fn running(&self, node: &str, service: &str) -> Vec<String> {
-        running(&self.tasks(node, service).unwrap_or_default())
-    }
-
-    fn tasks(&self, node: &str, service: &str) -> anyhow::Result<String> {
-        let format = "{{.ID}} {{.Node}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
-        self.docker(node, &["service", "ps", "--no-trunc", "--format", format, service])
-    }
-
-    /// Waits until a service has exactly `count` running tasks.
-    pub fn wait_for_running(&self, node: &str, service: &str, count: usize) {
-        eventually(&format!("{service} has {count} running tasks"), || {
-            let tasks = self.tasks(node, service).unwrap_or_else(|error| error.to_string());
-            let running = running(&tasks).len();
-            ensure!(running == count, "{running} run:\n{tasks}");
-            Ok(())
-        });
-    }
-
     /// The last lines of every daemon's log, for a failing test.
     pub fn logs(&self) -> String {
         let tail = |node: &String| {
@@ -469,10 +451,6 @@ impl Drop for Lab {
         // What the test has put there.
         let _ = std::fs::remove_dir_all(&self.dir);
     }
-}
-
-fn running(tasks: &str) -> Vec<String> {
-    tasks.lines().filter_map(|line| Some(line.split_once(" Running Running ")?.0.to_owned())).collect()
 }
 
 fn run(command: &mut Command) -> anyhow::Result<String> {

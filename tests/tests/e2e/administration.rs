@@ -58,7 +58,7 @@ fn a_promoted_worker_manages_and_a_demoted_manager_works_on_and_no_container_not
     change_role(&lab, "m1", &["promote", "w1", "w2"]);
     for node in ["w1", "w2"] {
         wait_for_status(&lab, "m1", node, MANAGES);
-        eventually("the new manager answers", || lab.docker(node, "node ls").map(drop));
+        eventually("the new manager answers", || lab.members(node).map(drop));
     }
     let member = refusal(&lab, "m1", &["node", "rm", "--force", "w1"]);
     assert!(
@@ -88,7 +88,7 @@ fn a_promoted_worker_manages_and_a_demoted_manager_works_on_and_no_container_not
     // Promote the first manager again.
     change_role(&lab, "w1", &["promote", "m1"]);
     wait_for_status(&lab, "w1", "m1", MANAGES);
-    eventually("it answers again", || lab.docker("m1", "node ls").map(drop));
+    eventually("it answers again", || lab.members("m1").map(drop));
     // Demoted and promoted before it notices, and once more after it has.
     change_role(&lab, "m1", &["demote", "w1"]);
     change_role(&lab, "m1", &["promote", "w1"]);
@@ -427,7 +427,7 @@ fn a_manager_that_changed_its_address_is_found_again() {
             ensure!(shown.trim() == format!("{new}:2377"), "{shown}");
             Ok(())
         });
-        eventually("it answers", || lab.docker(node, "node ls").map(drop));
+        eventually("it answers", || lab.members(node).map(drop));
     }
     assert_eq!(lab.running("m2", "web"), before, "no task was restarted");
 }

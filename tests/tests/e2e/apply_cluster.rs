@@ -123,10 +123,8 @@ fn the_next_leader_completes_an_apply() {
     assert_ne!(leader(&lab, other).unwrap(), first);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_service_that_the_cluster_would_refuse_stops_the_whole_apply() {
-    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+pub fn a_service_that_the_cluster_would_refuse_stops_the_whole_apply(lab: &Lab) {
+    let dir = tempfile::tempdir().unwrap();
     let idle = |name: &str, more: &str| format!("  {name}: {{image: skep/whoami, deploy: {{replicas: 0}}, {more}}}\n");
     let apply = |text: &str| lab.skep("m1", &["apply", "-d", "--stack", "two", "-f", &write(dir.path(), text)]);
     let services = || lab.docker("m1", "service ls --format {{.Name}}").unwrap();
@@ -156,13 +154,11 @@ fn a_service_that_the_cluster_would_refuse_stops_the_whole_apply() {
     assert_eq!((services(), user()), ("two_a\ntwo_old\n".into(), "one".into()));
 }
 
-#[test]
-#[ignore = "needs root"]
-fn an_apply_that_another_one_replaces_while_it_waits_fails() {
-    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+pub fn an_apply_that_another_one_replaces_while_it_waits_fails(lab: &Lab) {
+    let dir = tempfile::tempdir().unwrap();
     let file =
         |deploy: &str| write(dir.path(), &format!("services: {{web: {{image: skep/whoami, deploy: {deploy}}}}}"));
-    let mut first = start(&lab, "m1", &file("{placement: {constraints: [node.hostname==none]}}"));
+    let mut first = start(lab, "m1", &file("{placement: {constraints: [node.hostname==none]}}"));
     lab.skep("m1", &["apply", "-d", "--stack", "big", "-f", &file("{replicas: 0}")]).unwrap();
     assert_eq!(first.wait().unwrap().code(), Some(1));
     let history = lab.skep("m1", "stack history big").unwrap();

@@ -20,15 +20,12 @@ fn wait_for_event(lab: &Lab, text: &str) {
     });
 }
 
-#[test]
-#[ignore = "needs root"]
-fn an_idle_service_sleeps_and_its_first_request_is_answered() {
-    let lab = Lab::up(1, 1, &[]);
-    create(&lab, "--autoscale 0-2 --label skep.autoscale.idle=5s");
-    wait_for_event(&lab, "scaled from 1 to 0: there was no request for 5 s");
+pub fn an_idle_service_sleeps_and_its_first_request_is_answered(lab: &Lab) {
+    create(lab, "--autoscale 0-2 --label skep.autoscale.idle=5s");
+    wait_for_event(lab, "scaled from 1 to 0: there was no request for 5 s");
     lab.wait_for_running("m1", "web", 0);
     assert!(lab.curl("w1", "-d order http://web.test/").expect("it is held").contains("POST /"));
-    wait_for_event(&lab, "scaled from 0 to 1: a request has arrived");
+    wait_for_event(lab, "scaled from 0 to 1: a request has arrived");
 }
 
 #[test]
@@ -47,16 +44,13 @@ fn tasks_follow_the_cpu_and_an_update_keeps_their_number() {
     lab.wait_for_running("m1", "web", 1);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_bad_canary_rolls_back_and_a_good_one_is_promoted() {
-    let lab = Lab::up(1, 1, &[]);
-    create(&lab, "--replicas 2 --canary 10,50 --label skep.canary.interval=1h");
+pub fn a_bad_canary_rolls_back_and_a_good_one_is_promoted(lab: &Lab) {
+    create(lab, "--replicas 2 --canary 10,50 --label skep.canary.interval=1h");
     lab.wait_for_running("m1", "web", 2);
     let (stable, addresses) = (lab.running("m1", "web"), [format!("{}:80", lab.address("w1"))]);
     let load = Load::posts(&addresses, 1, "web.test");
     lab.docker("m1", &["service", "update", "-d", "--args", "--fail-every 5", "web"]).expect("it begins");
-    wait_for_event(&lab, "canary failed");
+    wait_for_event(lab, "canary failed");
     lab.wait_for_running("m1", "web", 2);
     assert_eq!(lab.running("m1", "web"), stable);
     let (_, failures) = load.finish();

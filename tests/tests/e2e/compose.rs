@@ -152,21 +152,18 @@ configs: { word: { content: "a word\n" } }
 secrets: { pass: { environment: PASS } }
 "#;
 
-#[test]
-#[ignore = "needs root"]
-fn compose_brings_files_whose_content_is_in_the_project() {
-    let lab = Lab::up(1, 0, &[]);
-    images::load_busybox(&lab);
+pub fn compose_brings_files_whose_content_is_in_the_project(lab: &Lab) {
+    images::load_busybox(lab);
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("compose.yaml"), INLINE).unwrap();
     std::fs::write(dir.path().join(".env"), "PASS=a-secret\n").unwrap();
-    compose(&lab, dir.path(), &["up", "--detach"]);
+    compose(lab, dir.path(), &["up", "--detach"]);
     eventually("the container has read its files", || {
         let log = lab.docker("m1", &["logs", "shop-app-1"])?;
         ensure!(log == "a word\na-secret\n", "{log}");
         Ok(())
     });
-    compose(&lab, dir.path(), &["cp", "compose.yaml", "app:/tmp/copy"]);
-    assert_eq!(compose(&lab, dir.path(), &["exec", "-T", "app", "cat", "/tmp/copy"]), INLINE);
-    compose(&lab, dir.path(), &["down", "--timeout", "0"]);
+    compose(lab, dir.path(), &["cp", "compose.yaml", "app:/tmp/copy"]);
+    assert_eq!(compose(lab, dir.path(), &["exec", "-T", "app", "cat", "/tmp/copy"]), INLINE);
+    compose(lab, dir.path(), &["down", "--timeout", "0"]);
 }

@@ -187,10 +187,7 @@ fn a_project_moves_in_where_skep_has_replaced_docker() {
         lab.lab(command).unwrap();
     }
     eventually("the proxy has the new socket", || as_proxy(&lab, "node ls").map(drop).map_err(anyhow::Error::msg));
-    eventually("both nodes are back", || {
-        ensure!(lab.docker("m1", "node ls --format {{.Status}}")? == "Ready\nReady\n");
-        Ok(())
-    });
+    lab.wait_for_all_nodes("m1");
 
     run_in(dir.path(), &mut lab.skep_command("m1", "apply")).unwrap();
     assert!(as_proxy(&lab, "ps").unwrap().contains("shop-db-1"));

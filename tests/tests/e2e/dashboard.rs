@@ -53,14 +53,11 @@ fn the_dashboard_shows_the_cluster_and_changes_it() {
     a_browser_runs_the_scripts(&lab);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_terminal_reaches_containers_of_the_manager_and_of_a_worker() {
-    let lab = Lab::up(1, 1, &[]);
-    images::load_busybox(&lab);
+pub fn a_terminal_reaches_containers_of_the_manager_and_of_a_worker(lab: &Lab) {
+    images::load_busybox(lab);
     lab.docker("m1", "service create -d --name box --mode global --stop-signal KILL busybox:test sleep 600").unwrap();
     lab.wait_for_running("m1", "box", 2);
-    let browser = sign_in(&lab);
+    let browser = sign_in(lab);
     let own = format!("Origin: http://127.0.0.1:{}\r\n", browser.port);
     for node in ["m1", "w1"] {
         let container = lab.docker(node, "ps -q --no-trunc --filter name=box").unwrap();

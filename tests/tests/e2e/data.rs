@@ -59,7 +59,7 @@ fn it_keeps_running_on_a_drained_or_silent_node(lab: &Lab) {
 fn no_prune_takes_the_volume(lab: &Lab) {
     lab.docker("m1", "service scale -d db=0").unwrap();
     eventually("the database has stopped", || {
-        ensure!(lab.docker("w1", "ps -q")?.is_empty(), "it runs");
+        ensure!(lab.containers("w1")?.is_empty(), "it runs");
         Ok(())
     });
     lab.docker("w1", "volume create unused").unwrap();

@@ -38,11 +38,7 @@ fn a_worker_serves_without_the_clusters_port_and_without_its_daemon_until_its_ho
 
     lab.detect_failures();
     lab.lab("kill w1").unwrap();
-    eventually("the node is down", || {
-        let state = lab.docker("m1", "node inspect -f {{.Status.State}} w1")?;
-        ensure!(state.trim() == "down", "{state}");
-        Ok(())
-    });
+    lab.wait_for_node("m1", "w1", "down");
     wait_for_answering(&lab, "its task keeps its traffic", 2);
 
     lab.lab("power-off w1").unwrap();

@@ -1,4 +1,5 @@
 //! docker-py as a client. `$DOCKER_PY` is a Python that has it.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::process::Command;
 
@@ -7,13 +8,10 @@ use skep_tests::{Lab, images};
 /// Run from here, so that a failure names the line.
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/docker_py.py");
 
-#[test]
-#[ignore = "needs root"]
-fn docker_py_behaves_as_with_docker() {
+pub fn docker_py_behaves_as_with_docker(lab: &Lab) {
     let python =
         std::env::var_os("DOCKER_PY").expect("DOCKER_PY names a Python with docker-py (tests/scripts/clients.sh)");
-    let lab = Lab::up(1, 0, &[]);
-    images::load_busybox(&lab);
+    images::load_busybox(lab);
     let socket = format!("unix://{}", lab.socket("m1"));
     let output = Command::new(python).arg(RULES).env("DOCKER_HOST", socket).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

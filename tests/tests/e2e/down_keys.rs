@@ -58,11 +58,7 @@ fn rotate(lab: &Lab) {
 fn stop_daemon(lab: &Lab) {
     lab.detect_failures();
     lab.lab("kill w2").unwrap();
-    eventually("the node is down", || {
-        let state = lab.docker("m1", "node inspect -f {{.Status.State}} w2")?;
-        ensure!(state.trim() == "down", "{state}");
-        Ok(())
-    });
+    lab.wait_for_node("m1", "w2", "down");
 }
 
 /// Waits until the nodes use new keys and have deleted the old ones.

@@ -163,11 +163,7 @@ fn a_node_that_left_has_no_key(lab: &Lab) {
     assert!(!lab.daemon_root("w2").join("network/keys").exists());
     let links = lab.lab("exec w2 -- ip -o link").unwrap();
     assert!(!links.contains("sk-wg"), "{links}");
-    eventually("the node is known to have left", || {
-        let nodes = lab.docker("m1", "node ls --format '{{.Hostname}} {{.Status}}'")?;
-        ensure!(nodes.contains("w2 Down"), "{nodes}");
-        Ok(())
-    });
+    lab.wait_for_node("m1", "w2", "down");
     lab.docker("m1", "node rm w2").unwrap();
     eventually("the others go on", || lab.http("m1", 8080, "/").map(drop));
 }

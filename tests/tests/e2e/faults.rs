@@ -34,14 +34,7 @@ fn a_killed_leader_is_replaced_and_no_task_notices() {
         println!("the next write was accepted {:.2} s after the leader was killed", killed.elapsed().as_secs_f64());
     });
     lab.lab(&["start", &old]).unwrap();
-    eventually("the old leader is back", || {
-        let nodes = lab.docker(&other, "node ls --format '{{.Hostname}} {{.Status}} {{.ManagerStatus}}'")?;
-        ensure!(
-            nodes.lines().all(|l| l.contains("Ready") && (l.ends_with("Leader") || l.ends_with("Reachable"))),
-            "{nodes}"
-        );
-        Ok(())
-    });
+    lab.wait_for_all_nodes(&other);
     assert_eq!(lab.running(&other, "web"), before, "no task was restarted");
     assert!(lab.pid(&old) > 0);
 }
@@ -61,11 +54,7 @@ fn containers_outlive_the_daemon_and_are_taken_over() {
     lab.http("w1", 8080, "/health").unwrap();
     lab.lab("start w1").unwrap();
     assert_ne!(lab.pid("w1"), daemon);
-    eventually("the worker is ready again", || {
-        let nodes = lab.docker("m1", "node ls --format '{{.Hostname}} {{.Status}}'")?;
-        ensure!(nodes.contains("w1 Ready"), "{nodes}");
-        Ok(())
-    });
+    lab.wait_for_node("m1", "w1", "ready");
     lab.http("w1", 8080, "/health").unwrap();
     assert_eq!(
         (lab.running("m1", "web"), host::pids_of(&lab.cgroup(), "w1")),
@@ -114,8 +103,8 @@ fn a_lost_worker_s_tasks_run_elsewhere_and_are_not_doubled_when_it_returns() {
     println!("six tasks ran elsewhere {:.2} s after their worker was cut off", cut.elapsed().as_secs_f64());
     lab.lab("heal w1").unwrap();
     eventually("the returned worker has stopped its old tasks", || {
-        let containers = lab.docker("w1", "ps -q")?;
-        ensure!(containers.trim().is_empty(), "{containers}");
+        let containers = lab.containers("w1")?;
+        ensure!(containers.is_empty(), "{containers:?}");
         Ok(())
     });
     assert_eq!(lab.running("m1", "web").len(), 6);
@@ -233,11 +222,7 @@ fn after_a_power_failure_of_every_node_the_same_cluster_runs_the_same_services()
     for node in lab.nodes() {
         lab.lab(&format!("start {node}")).unwrap();
     }
-    eventually("every node is ready again", || {
-        let all = lab.docker("m2", "node ls --format {{.Status}}")?;
-        ensure!(all.lines().filter(|l| *l == "Ready").count() == 4, "{all}");
-        Ok(())
-    });
+    lab.wait_for_all_nodes("m2");
     assert_eq!(lab.docker("m3", "node ls -q").unwrap(), nodes);
     // Until a node has reported, the managers show it and its tasks as they were before the power failed.
     eventually("new tasks run in place of all earlier ones", || {

@@ -214,7 +214,7 @@ fn a_restart_changes_nothing(lab: &Lab, vip: IpAddr) {
     let places = ["dual", "asked"].map(|network| endpoint(lab, "m1", "near", network)["GlobalIPv6Address"].clone());
     lab.lab("kill m1").unwrap();
     lab.lab("start m1").unwrap();
-    eventually("the daemon is back", || lab.docker("m1", "ps").map(drop));
+    eventually("the daemon is back", || lab.containers("m1").map(drop));
     let after = ["dual", "asked"].map(|network| endpoint(lab, "m1", "near", network)["GlobalIPv6Address"].clone());
     assert_eq!(places, after);
     eventually("the service answers by IPv6", || {
@@ -382,11 +382,7 @@ fn nodes_form_a_cluster_by_ipv6_addresses() {
         ],
     )
     .unwrap();
-    eventually("both nodes are ready", || {
-        let ready = lab.docker("m1", "node ls --format {{.Status}}")?;
-        ensure!(ready == "Ready\nReady\n", "{ready}");
-        Ok(())
-    });
+    lab.wait_for_all_nodes("m1");
     let worker = json(&lab, "m1", &["node", "inspect", "w1"]);
     assert_eq!(worker["Status"]["Addr"], W1, "{worker:#}");
     let info = lab.docker("m1", "info").unwrap();

@@ -20,16 +20,13 @@ fn ps(lab: &Lab, service: &str) -> Vec<String> {
     listed.lines().map(str::to_owned).collect()
 }
 
-#[test]
-#[ignore = "needs root"]
-fn jobs_complete_run_again_and_report_progress() {
-    let lab = Lab::up(1, 1, &[]);
-    the_stock_client_waits_for_a_job_and_runs_it_again(&lab);
+pub fn jobs_complete_run_again_and_report_progress(lab: &Lab) {
+    the_stock_client_waits_for_a_job_and_runs_it_again(lab);
     assert!(!lab.skep("m1", "service failures five").unwrap().contains("exit code 0"));
-    a_job_that_fails_is_tried_again_until_its_attempts_are_used_up(&lab);
-    a_global_job_completes_on_each_node(&lab);
-    what_makes_no_sense_is_refused(&lab);
-    a_compose_file_has_jobs(&lab);
+    a_job_that_fails_is_tried_again_until_its_attempts_are_used_up(lab);
+    a_global_job_completes_on_each_node(lab);
+    what_makes_no_sense_is_refused(lab);
+    a_compose_file_has_jobs(lab);
 }
 
 fn the_stock_client_waits_for_a_job_and_runs_it_again(lab: &Lab) {

@@ -30,11 +30,7 @@ fn an_update_to_a_missing_image_leaves_the_service_as_it_is(lab: &Lab) {
     eventually("the port answers", || lab.http("m1", 8080, "/").map(drop));
     let before = lab.running("m1", "web");
     lab.docker("m1", "service update -q -d --image 127.0.0.1:1/no/such:1 web").unwrap();
-    eventually("the new task says what is wrong", || {
-        let errors = lab.docker("m1", "service ps --no-trunc --format {{.Error}} web")?;
-        ensure!(errors.contains("refused"), "{errors}");
-        Ok(())
-    });
+    lab.wait_for_error("m1", "web", "refused");
     lab.http("m1", 8080, "/").unwrap();
     assert_eq!(lab.running("m1", "web"), before);
     lab.docker("m1", "service rm web").unwrap();

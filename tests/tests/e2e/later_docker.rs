@@ -1,15 +1,13 @@
-//! Docker's CLI 29, which speaks API 1.52. `$DOCKER_LATER` names it; `find_later_cli` of `tests/scripts/clients.sh` sets it.
+//! Docker's CLI 29, which speaks API 1.52. `$DOCKER_LATER` names it; `find_clients` of `tests/scripts/clients.sh` sets it.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use serde_json::Value;
 use skep_test_support::missing::optional;
 use skep_tests::{Lab, eventually, images};
 
-#[test]
-#[ignore = "needs root"]
-fn docker_29_runs_containers_and_updates_services() {
+pub fn docker_29_runs_containers_and_updates_services(lab: &Lab) {
     let Some(program) = optional("DOCKER_LATER") else { return };
-    let lab = Lab::up(1, 0, &[]);
-    images::load_busybox(&lab);
+    images::load_busybox(lab);
     let docker = |words: &str| {
         let output = lab.client_command(&program, "m1", words).output().unwrap();
         assert!(output.status.success(), "docker {words}: {}", String::from_utf8_lossy(&output.stderr));

@@ -143,11 +143,8 @@ fn without_a_leader_a_container_starts_after_a_crash_and_a_reboot() {
     has_started(&lab, "m1", 3);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_single_replica_listens_on_its_own_name() {
-    let lab = Lab::up(1, 0, &[]);
-    load_busybox(&lab);
+pub fn a_single_replica_listens_on_its_own_name(lab: &Lab) {
+    load_busybox(lab);
     // This httpd takes no names.
     let file = "name: home\nservices:
   kafka:
@@ -155,7 +152,7 @@ fn a_single_replica_listens_on_its_own_name() {
     init: true
     command: sh -c 'exec httpd -f -p $$(nslookup kafka | grep -o 10[.].*):9092'
   client: {image: 'busybox:test', init: true, command: sleep 999, container_name: client}";
-    apply(&lab, file).unwrap();
+    apply(lab, file).unwrap();
     assert!(lab.skep("m1", "service exec home_kafka netstat -ltn").unwrap().contains(" 10."));
     lab.docker("m1", "exec client nc -w 2 kafka 9092").unwrap();
 }

@@ -1,5 +1,6 @@
-//! What a user does, on a lab each. One program, so that it is linked once and tests that wait do so beside each other.
-//!
+//! What a user does, on a lab of its own or in `shared`. One program, so that it is linked once and tests that wait do
+//! so beside each other.
+
 mod administration;
 mod admission;
 mod alone;
@@ -87,6 +88,7 @@ mod schedule;
 mod secrets;
 mod sent_files;
 mod services;
+mod shared;
 mod sharing;
 mod sidecars;
 mod storage;

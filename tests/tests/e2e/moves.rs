@@ -167,7 +167,7 @@ fn managers_with_another_address_are_found_by_the_others() {
             ensure!(known == format!("ready {new}"), "{known}");
             Ok(())
         });
-        eventually("it answers", || lab.docker(node, "node ls").map(drop));
+        eventually("it answers", || lab.members(node).map(drop));
     }
     assert_eq!(lab.running("m2", "web"), before, "no task was restarted");
 }

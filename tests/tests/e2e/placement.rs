@@ -30,14 +30,6 @@ fn wait_for_spread(lab: &Lab, service: &str, wanted: &[(&str, usize)]) {
     });
 }
 
-fn wait_for_error(lab: &Lab, service: &str, wanted: &str) {
-    eventually(&format!("{service} waits and says why"), || {
-        let said = lab.docker("m1", &["service", "ps", "--no-trunc", "--format", "{{.Error}}", service])?;
-        ensure!(said.lines().any(|line| line.contains(wanted)), "{said}");
-        Ok(())
-    });
-}
-
 fn remove(lab: &Lab, service: &str) {
     lab.docker("m1", &format!("service rm {service}")).unwrap();
 }
@@ -99,13 +91,13 @@ fn constraints_hold_for_every_property_of_a_node(lab: &Lab) {
         remove(lab, &name);
     }
     create(lab, "nowhere", &["--constraint", "node.labels.zone==c"]);
-    wait_for_error(lab, "nowhere", "no suitable node (scheduling constraints not satisfied on 3 nodes)");
+    lab.wait_for_error("m1", "nowhere", "no suitable node (scheduling constraints not satisfied on 3 nodes)");
     lab.docker("m1", "service update -d --constraint-rm node.labels.zone==c nowhere").unwrap();
     lab.wait_for_running("m1", "nowhere", 1);
     remove(lab, "nowhere");
     create(lab, "max", &["--replicas", "4", "--replicas-max-per-node", "1"]);
     wait_for_spread(lab, "max", &[("m1", 1), ("w1", 1), ("w2", 1)]);
-    wait_for_error(lab, "max", "no suitable node (max replicas per node limit exceed");
+    lab.wait_for_error("m1", "max", "no suitable node (max replicas per node limit exceed");
     remove(lab, "max");
 }
 
@@ -119,7 +111,7 @@ fn each_task_sees_its_assigned_resources(lab: &Lab) {
     assert_eq!(shown["Description"]["Resources"]["GenericResources"], generic);
     create(lab, "gpus", &["--replicas", "8", "--generic-resource", "gpu=1", "--generic-resource", "ssd=1"]);
     lab.wait_for_running("m1", "gpus", 6);
-    wait_for_error(lab, "gpus", "no suitable node (insufficient resources on 3 nodes)");
+    lab.wait_for_error("m1", "gpus", "no suitable node (insufficient resources on 3 nodes)");
     let mut given: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for line in lab.running("m1", "gpus") {
         let (task, node) = line.split_once(' ').unwrap();

@@ -143,11 +143,7 @@ fn tasks_are_privileged_where_the_node_allows_it(lab: &Lab) {
     let create = "service create -d --name all --privileged --device /dev/kmsg:/dev/given:r busybox:test sleep 1000000";
     lab.skep("m1", create).unwrap();
     let waits_for = |words: &str| {
-        eventually("the task says what its node does not allow", || {
-            let printed = lab.docker("m1", "service ps --no-trunc all")?;
-            ensure!(printed.contains(words), "{printed}");
-            Ok(())
-        });
+        lab.wait_for_error("m1", "all", words);
     };
     waits_for("1 node does not allow privileged containers");
     assert_eq!(lab.skep("m1", "node policy m1 --allow privileged").unwrap(), "privileged\n");

@@ -56,7 +56,7 @@ fn ports_are_published_in_all_of_dockers_forms() {
     // The container keeps its port across a daemon restart.
     lab.lab("kill m1").unwrap();
     lab.lab("start m1").unwrap();
-    skep_tests::eventually("the daemon is back", || lab.docker("m1", "ps").map(drop));
+    skep_tests::eventually("the daemon is back", || lab.containers("m1").map(drop));
     assert_eq!(open(&lab, "second"), ["80/tcp -> 0.0.0.0:8002"]);
     // The client pairs up host and container ranges of equal length.
     run(&lab, "pairs", &["0.0.0.0:8010-8011:80-81"]).unwrap();

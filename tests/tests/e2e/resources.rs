@@ -1,4 +1,5 @@
 //! Limits of plain containers, `docker update` and `docker stats`, with the stock client and with skep's.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use serde_json::Value;
@@ -46,11 +47,8 @@ fn limits_are_set_changed_and_shown() {
     docker(&["rm", "-f", "box"]);
 }
 
-#[test]
-#[ignore = "needs root"]
-fn usage_is_measured_for_containers_of_any_node() {
-    let lab = Lab::up(1, 1, &[]);
-    images::load_busybox(&lab);
+pub fn usage_is_measured_for_containers_of_any_node(lab: &Lab) {
+    images::load_busybox(lab);
     let spin = ["sh", "-c", "while true; do true; done"];
     let run = ["run", "-d", "--name", "spin", "--cpus", "0.5", "-m", "64m", "busybox:test"];
     lab.docker("m1", &[&run[..], &spin[..]].concat()).unwrap();

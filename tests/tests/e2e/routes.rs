@@ -87,7 +87,7 @@ fn no_post_is_lost_in_updates_drains_kills_and_an_upgrade() {
     for node in ["w1", "w2"] {
         lab.docker("m1", &format!("node update --availability drain {node}")).expect("it is drained");
         eventually("its tasks have moved", || {
-            ensure!(lab.docker(node, "ps -q")?.is_empty() && lab.running("m1", "web").len() == 3);
+            ensure!(lab.containers(node)?.is_empty() && lab.running("m1", "web").len() == 3);
             Ok(())
         });
         lab.docker("m1", &format!("node update --availability active {node}")).expect("it is active");
@@ -165,15 +165,13 @@ services:
       response-headers: {X-Frame-Options: DENY, X-Robots-Tag: none}
 ";
 
-#[test]
-#[ignore = "needs root"]
-fn a_site_is_closed_when_its_authentication_service_is_gone() {
-    let (lab, dir) = (Lab::up(1, 1, &[]), tempfile::tempdir().expect("a temporary directory"));
+pub fn a_site_is_closed_when_its_authentication_service_is_gone(lab: &Lab) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("shop.yml");
     std::fs::write(&file, GUARDED).expect("the directory is ours");
     let plan = lab.skep("m1", &format!("apply --stack shop -f {}", file.display())).expect("it is applied");
     assert!(plan.contains("route.forward-auth: http://shop_sso:80/"), "{plan}");
-    wait_for_answers(&lab, "http://web.test/");
+    wait_for_answers(lab, "http://web.test/");
     let answer = lab.curl("w1", "-i -H Remote-User:forged http://web.test/").expect("it is admitted");
     assert!(answer.contains("x-frame-options: DENY") && !answer.contains("forged"), "{answer}");
 

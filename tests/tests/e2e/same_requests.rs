@@ -1,4 +1,5 @@
 //! `skep` and Docker's CLI make the same objects from the same flags.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use serde_json::Value;
 use skep_tests::Lab;
@@ -24,10 +25,7 @@ const CONTAINER: &str = "-h h -u 1 -w /tmp -e A=1 -l a=b --expose 90 -p 127.0.0.
     --health-cmd true --health-interval 3s --health-start-interval 1s --health-start-period 2s --init --read-only \
     --stop-timeout 3 --oom-score-adj 5 --pid host --security-opt no-new-privileges --log-opt max-size=1m skep/whoami";
 
-#[test]
-#[ignore = "needs root"]
-fn the_same_flags_make_the_same_services_and_containers() {
-    let lab = Lab::up(1, 0, &[]);
+pub fn the_same_flags_make_the_same_services_and_containers(lab: &Lab) {
     for network in ["one", "two"] {
         lab.docker("m1", &format!("network create -d overlay {network}")).unwrap();
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use skep_tests::{Lab, eventually};
 
 /// The services of these tests listen at once and stop at once.
@@ -152,10 +152,7 @@ fn exec_reaches_other_nodes(lab: &Lab) {
     assert!(state.contains(r#""Running":false"#), "{state}");
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_compose_file_makes_a_stack_by_the_docker_cli_and_by_skep() {
-    let lab = Lab::up(1, 1, &[]);
+pub fn a_compose_file_makes_a_stack_by_the_docker_cli_and_by_skep(lab: &Lab) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("stack.yml");
     let path = file.to_str().unwrap();
@@ -211,10 +208,7 @@ fn plain_containers_run_on_a_node_without_a_cluster() {
     }
 }
 
-#[test]
-#[ignore = "needs root"]
-fn invalid_requests_are_refused_with_an_explanation() {
-    let lab = Lab::up(1, 1, &[]);
+pub fn invalid_requests_are_refused_with_an_explanation(lab: &Lab) {
     let error = |node: &str, arguments: &[&str]| -> String {
         match lab.docker(node, arguments) {
             Ok(said) => panic!("{arguments:?} was accepted: {said}"),
@@ -239,19 +233,9 @@ fn invalid_requests_are_refused_with_an_explanation() {
     assert!(error("m1", &first.iter().map(String::as_str).collect::<Vec<_>>()).contains("already exists"));
 
     lab.docker("m1", &format!("service create -d --name nowhere --constraint node.labels.x==y {IMAGE}")).unwrap();
-    explained(&lab, "nowhere", "no suitable node (scheduling constraints not satisfied on 2 nodes)");
+    lab.wait_for_error("m1", "nowhere", "no suitable node (scheduling constraints not satisfied on 2 nodes)");
     lab.docker("m1", "service create -d --name noimage --no-resolve-image 127.0.0.1:1/nothing:1").unwrap();
-    explained(&lab, "noimage", "127.0.0.1:1");
+    lab.wait_for_error("m1", "noimage", "127.0.0.1:1");
     lab.docker("m1", &format!("service create -d --name noprogram --entrypoint /nothing {IMAGE}")).unwrap();
-    explained(&lab, "noprogram", "no such file");
-}
-
-fn explained(lab: &Lab, service: &str, text: &str) {
-    eventually(&format!("{service} says why it does not run"), || {
-        let story = lab.docker("m1", &format!("service ps --no-trunc {service}"))?;
-        if !story.contains(text) {
-            bail!("{story}");
-        }
-        Ok(())
-    });
+    lab.wait_for_error("m1", "noprogram", "no such file");
 }

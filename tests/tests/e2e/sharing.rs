@@ -1,12 +1,10 @@
 //! Sharing between plain containers, and custom profiles and names, with the stock client.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::{Lab, images};
 
-#[test]
-#[ignore = "needs root"]
-fn containers_share_namespaces_and_volumes_and_have_names_of_their_own() {
-    let lab = Lab::up(1, 0, &[]);
-    images::load_busybox(&lab);
+pub fn containers_share_namespaces_and_volumes_and_have_names_of_their_own(lab: &Lab) {
+    images::load_busybox(lab);
     let docker = |arguments: &[&str]| lab.docker("m1", arguments).unwrap();
     let run = |options: &[&str], script: &str| {
         let command = [&["run", "--rm"], options, &["busybox:test", "sh", "-c", script]].concat();

@@ -129,18 +129,15 @@ fn containers_restart_without_replacing_their_task() {
     assert_eq!(tasks(&lab, "k_site"), first, "the task is the same");
 }
 
-#[test]
-#[ignore = "needs root"]
-fn a_job_is_done_when_its_main_containers_are() {
-    let lab = Lab::up(1, 0, &[]);
-    load_busybox(&lab);
-    let job = file(&lab, "job.yml", JOB);
+pub fn a_job_is_done_when_its_main_containers_are(lab: &Lab) {
+    load_busybox(lab);
+    let job = file(lab, "job.yml", JOB);
     lab.skep("m1", &["apply", "--stack", "k", "-f", job.to_str().unwrap()]).unwrap();
     let story = lab.docker("m1", "service ps k_once --format {{.CurrentState}}").unwrap();
     assert!(story.lines().count() == 1 && story.starts_with("Complete"), "{story}");
     for sidecar in ["proxy", "log"] {
         eventually("no sidecar is still running", || {
-            let state = inspect(&lab, "k_once", sidecar)?["State"]["Status"].clone();
+            let state = inspect(lab, "k_once", sidecar)?["State"]["Status"].clone();
             ensure!(state == "exited", "{sidecar}: {state}");
             Ok(())
         });

@@ -1,12 +1,10 @@
 //! Volumes of a node with the stock client: the options of the local driver and of mounts, labels and filters.
+#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::{Lab, images};
 
-#[test]
-#[ignore = "needs root"]
-fn volumes_have_dockers_options() {
-    let lab = Lab::up(1, 0, &[]);
-    images::load_busybox(&lab);
+pub fn volumes_have_dockers_options(lab: &Lab) {
+    images::load_busybox(lab);
     let docker = |command: &str| lab.docker("m1", command).unwrap();
     let run = |mount: &str, script: &str| docker(&format!("run --rm --mount {mount} busybox:test sh -c '{script}'"));
     let refused = |command: &str, words: &str| {

@@ -1,7 +1,7 @@
 //! Affinity between pods, and disruption budgets in a drain by skep.
 
 use serde_json::json;
-use skep_tests::{Lab, eventually};
+use skep_tests::Lab;
 
 use super::{Cluster, IDLE, object, pod, running, workload};
 
@@ -46,11 +46,7 @@ fn a_drain_by_skep_waits_for_budgets() {
     let nodes = "get pods -o jsonpath=[{.items[*].spec.nodeName}]";
     lab.skep("m1", "node drain w1").expect("it is drained");
     cluster.shows(nodes, "[m1 w1]");
-    eventually("the second member says why it stays", || {
-        let errors = lab.docker("m1", "service ps default_db --no-trunc --format {{.Error}}")?;
-        anyhow::ensure!(errors.contains("the disruption budget db needs 1 healthy pods and has 1"), "{errors}");
-        Ok(())
-    });
+    lab.wait_for_error("m1", "default_db", "the disruption budget db needs 1 healthy pods and has 1");
     cluster.prints("db-0", "touch /ok", "");
     lab.skep("m1", "node drain w1 --wait").expect("the node becomes empty");
     cluster.shows(nodes, "[m1 m1]");
