@@ -33,8 +33,15 @@ type Programs = (&'static [&'static str], &'static [&'static str]);
 const PHP: Programs = (&["usr/bin/php8.*", "usr/lib/php/20*"], &[]);
 const REDIS: Programs = (&["usr/bin/redis-server", "usr/bin/redis-cli", "usr/bin/getent"], &[]);
 const MARIADB: Programs = (
-    &["usr/sbin/mariadbd", "usr/bin/mariadb", "usr/bin/mariadb-admin", "usr/bin/mariadb-dump", "usr/share/mysql"],
-    &["usr/share/mysql/fill_help_tables.sql", "usr/share/mysql/mysql_sys_schema.sql"],
+    &[
+        "usr/sbin/mariadbd",
+        "usr/bin/mariadb",
+        "usr/bin/mariadb-admin",
+        "usr/bin/mariadb-dump",
+        "usr/share/mysql",
+        "usr/share/mariadb",
+    ],
+    &["*/fill_help_tables.sql", "*_sys_schema.sql"],
 );
 /// Without the query compiler, whose library is larger than everything else.
 const POSTGRES: Programs = (

@@ -1,6 +1,7 @@
 //! Containers of another OCI runtime: runc, where it is installed.
 #![allow(clippy::unwrap_used)] // A test may panic.
 
+use skep_proto::model::container::Ulimit;
 use skep_proto::model::engine::{ContainerConfig, ExecConfig};
 use skep_test_support::missing::left_out;
 use skep_test_support::run;
@@ -60,6 +61,8 @@ async fn the_built_in_runtime_confines_a_container_as_runc_does() {
             let mut config = node.config(&["sh", "-c", script]);
             (config.isolation.runtime, config.spec.user) = (runtime.into(), user.into());
             config.spec.read_only = is_read_only;
+            // Without one, some versions of runc pass on the soft limit that Go has raised.
+            config.spec.ulimits = vec![Ulimit { name: "nofile".into(), soft: 500, hard: 1000 }];
             let (code, out, err) = node.run(config).await;
             assert_eq!((code, err.as_str()), (0, ""), "{out}");
             seen.push(out);
