@@ -17,7 +17,7 @@ machine_of() {
 find_rust_target() {
   local place=$cache/toolchains/rust version=1.94.0 linker
   [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
-  if timeout 120 rustup target add "$triple" >/dev/null 2>&1 && [ -d "$(rustc --print target-libdir --target "$triple")" ]; then
+  if as_builder timeout 120 rustup target add "$triple" >/dev/null 2>&1 && [ -d "$(rustc --print target-libdir --target "$triple")" ]; then
     return 0
   fi
   conda_packages "$place" "rust=$version" "rust-std-$triple=$version" || return 1
@@ -43,7 +43,7 @@ find_toolchain() {
   find_c_compiler "$1" && find_rust_target || return 1
   local flags=("-Clinker=${tools}gcc") c_flags=() map
   # Of several that match, the last one counts.
-  for map in "$top=/skep" "${CARGO_HOME:-$HOME/.cargo}=/cargo" "${CARGO_TARGET_DIR:-$top/target}=/target" \
+  for map in "$top=/skep" "${CARGO_HOME:-$(as_builder printenv HOME)/.cargo}=/cargo" "$target=/target" \
     "$(rustc --print sysroot)/lib/rustlib/src/rust=/rustc/$(rustc -vV | sed -n 's/^commit-hash: //p')"; do
     flags+=("--remap-path-prefix=$map")
     c_flags+=("'-ffile-prefix-map=$map'")

@@ -69,7 +69,6 @@ jobs:
         arch: [amd64, arm64]
     steps:
       - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
       - run: rustup default "$RUST"
       - uses: Swatinem/rust-cache@v2
         with:

@@ -26,10 +26,6 @@ jobs:
       - run: |
           apt-get update && apt-get install -y --no-install-recommends apparmor
           mountpoint -q /sys/kernel/security || mount -t securityfs securityfs /sys/kernel/security
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 20
-      - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
         with:
           shared-key: ${{ inputs.name }}

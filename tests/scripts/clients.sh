@@ -1,35 +1,50 @@
-# The clients and servers that tests and benchmarks run. Each is on the PATH or named in a variable. Part of lib.sh.
+# The clients and servers that tests and benchmarks run. Each is the distribution's or a fixed version, whatever else the
+# machine has, and is put on the PATH or named in a variable. Part of lib.sh.
 # shellcheck shell=bash disable=SC2154 # deploy/lib.sh sets `cache`
 
 by_apt='it needs Debian 12 or later, and its package sources'
-by_conda='install micromamba, which gets it from conda-forge'
+
+# What a lab runs.
+find_lab_programs() {
+  local program
+  for program in iproute2:usr/bin/ip nftables:usr/sbin/nft; do
+    debian_program "${program%:*}" "${program#*:}" || fail "the tests need the package ${program%:*}, which cannot be downloaded: $by_apt"
+  done
+}
 
 # What the unit and kernel tests run.
 find_tools() {
   local program
-  for program in iproute2:usr/bin/ip nftables:usr/sbin/nft curl:usr/bin/curl skopeo:usr/bin/skopeo \
-    docker-registry:usr/bin/docker-registry xfsprogs:usr/sbin/{mkfs.xfs,xfs_io} e2fsprogs:usr/sbin/mkfs.ext4; do
+  find_lab_programs
+  for program in iproute2:usr/sbin/bridge procps:usr/{bin/ps,bin/kill,sbin/sysctl} curl:usr/bin/curl skopeo:usr/bin/skopeo \
+    docker-registry:usr/bin/docker-registry xfsprogs:usr/sbin/{mkfs.xfs,xfs_io,xfs_growfs} e2fsprogs:usr/sbin/mkfs.ext4; do
     debian_program "${program%:*}" "${program#*:}" || fail "the tests need the package ${program%:*}, which cannot be downloaded"
   done
   debian_program runc usr/sbin/runc || left_out 'runc' "$by_apt"
   find_busybox
   find_docker_cli
+  find_restic
 }
 
-# What the end-to-end tests run.
-find_clients() {
+# What the journeys run.
+find_journey_clients() {
   find_tools
+  find_kubectl
+  find_compose
+}
+
+# What all end-to-end tests run.
+find_clients() {
+  find_journey_clients
   find_nginx
   find_python_clients
   find_node_clients
-  find_kubectl
-  find_compose
   find_traefik
   find_backup_peers
   find_stand_ins
-  conda_variable HELM kubernetes-helm=4.2.0 bin/helm || left_out Helm "$by_conda"
-  conda_variable DOCKER_LATER docker-cli=29.5.2 bin/docker || left_out 'Docker CLI 29' "$by_conda"
-  find_buildx || left_out 'docker buildx' "$by_conda"
+  conda_variable HELM kubernetes-helm=4.2.0 bin/helm
+  conda_variable DOCKER_LATER docker-cli=29.5.2 bin/docker
+  conda_variable BUILDX docker-buildx=0.34.1 bin/docker-buildx
   debian_variable PROMETHEUS prometheus usr/bin/prometheus || left_out Prometheus "$by_apt"
   debian_variable BUILDAH buildah usr/bin/buildah || left_out buildah "$by_apt"
   debian_variable PODMAN podman usr/bin/podman || left_out podman "$by_apt"
@@ -38,13 +53,13 @@ find_clients() {
   # Let's Encrypt's test authority, and its name server.
   { unpack "$cache/debian/pebble" pebble && export PEBBLE=$cache/debian/pebble/usr/bin; } || left_out 'Pebble, for ACME' "$by_apt"
   debian_variable KNOTD knot usr/sbin/knotd || left_out 'Knot DNS, for wildcard certificates' "$by_apt"
-  debian_program chromium usr/lib/chromium/chromium || left_out Chromium 'put chromium on the PATH'
+  debian_program chromium usr/lib/chromium/chromium || left_out Chromium "$by_apt"
 }
 
 # The clients of earlier years, for `deploy/test release`.
 find_earlier_clients() {
   find_distribution_cli || fail "the distribution's docker CLI cannot be downloaded"
-  conda_variable KUBECTL_EARLIER kubernetes-client=1.32.2 bin/kubectl || left_out 'kubectl 1.32' "$by_conda"
+  conda_variable KUBECTL_EARLIER kubernetes-client=1.32.2 bin/kubectl
   # docker-compose 1.29, the last one in Python, gets the libraries of its time and a PyYAML that can still be installed.
   local place=$cache/python/compose-1.29
   if pip_install "$place" --no-deps docker-compose==1.29.2 dockerpty==0.4.1 &&
@@ -64,12 +79,8 @@ find_busybox() {
   ln -sf "$BUSYBOX" "$cache/bin/"
 }
 
-# The docker CLI as DOCKER: the one on the PATH, else the distribution's.
-find_docker_cli() {
-  DOCKER=$(command -v docker) || { find_distribution_cli && DOCKER=$DOCKER_EARLIER; } ||
-    fail 'no docker CLI: install docker-cli (Debian 12, Ubuntu: docker.io)'
-  export DOCKER
-}
+# The recorded answers of tests/differential/ are those of this version.
+find_docker_cli() { conda_variable DOCKER docker-cli=28.3.1 bin/docker; }
 
 # The distribution's docker CLI as DOCKER_EARLIER: 20.10 on Debian 12, 26.1 on Debian 13.
 find_distribution_cli() {
@@ -117,17 +128,18 @@ find_python_clients() {
   export DOCKER_PY=$place/bin/python
 }
 
-# npm and Node.js on the PATH: the installed ones, else those of conda-forge.
+# npm and Node.js on the PATH.
 find_npm() {
-  local place=$cache/conda/nodejs
-  export npm_config_cache=$cache/npm
-  command -v npm >/dev/null || { conda_packages "$place" nodejs=20.20.2 && PATH=$PATH:$place/bin; }
+  conda_variable NPM nodejs=20.20.2 bin/npm
+  PATH=${NPM%/*}:$PATH
+  # Node.js would trust only its own list of authorities, unlike the other programs that download.
+  export npm_config_cache=$cache/npm NODE_EXTRA_CA_CERTS=${NODE_EXTRA_CA_CERTS:-/etc/ssl/certs/ca-certificates.crt}
 }
 
 # dockerode and Testcontainers for Node.js in the folder DOCKERODE.
 find_node_clients() {
   local place=$cache/node-clients
-  find_npm || { left_out 'dockerode and Testcontainers for Node.js' 'install npm or micromamba'; return; }
+  find_npm
   # Version 12 of testcontainers needs Node.js 22.
   [ -d "$place/node_modules/testcontainers" ] ||
     npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$place" dockerode@5.0.1 testcontainers@11.9.0 ||
@@ -135,42 +147,25 @@ find_node_clients() {
   export DOCKERODE=$place
 }
 
-find_kubectl() {
-  conda_variable KUBECTL kubernetes-client=1.34.3 bin/kubectl ||
-    left_out kubectl "$by_conda" \
-      '^(kubectl|kube_clients|kube_tasks|claims|chaos|hidden|streams)::|^manual::kubernetes|^volume_moves::volumes_follow'
-}
+find_kubectl() { conda_variable KUBECTL kubernetes-client=1.34.3 bin/kubectl; }
 
 # The folder of kube-apiserver and kube-controller-manager as KUBE_SERVERS, and etcd as ETCD.
 find_kube_apiserver() {
-  conda_variable KUBE_SERVERS kubernetes-server=1.34.3 bin && conda_variable ETCD etcd=3.4.16 bin/etcd
+  conda_variable KUBE_SERVERS kubernetes-server=1.34.3 bin
+  conda_variable ETCD etcd=3.4.16 bin/etcd
 }
 
 # Docker Compose 2 as COMPOSE. Version 5 builds only with buildx.
-find_compose() {
-  conda_variable COMPOSE docker-compose=2.40.1 bin/docker-compose ||
-    left_out 'Docker Compose' "$by_conda" '^(build|compose|compose_habits|dockerfiles)::'
-}
+find_compose() { conda_variable COMPOSE docker-compose=2.40.1 bin/docker-compose; }
 
-find_traefik() {
-  conda_variable TRAEFIK traefik=3.7.1 bin/traefik || left_out Traefik "$by_conda" '^clients::'
-}
+find_traefik() { conda_variable TRAEFIK traefik=3.7.1 bin/traefik; }
 
-# The plugin of the docker CLI as BUILDX: the installed one, else that of conda-forge or of the distribution.
-find_buildx() {
-  local found
-  for found in "${BUILDX:-}" /usr/{libexec,lib}/docker/cli-plugins/docker-buildx; do
-    [ ! -x "$found" ] || { export BUILDX=$found; return 0; }
-  done
-  conda_variable BUILDX docker-buildx bin/docker-buildx ||
-    debian_variable BUILDX docker-buildx usr/libexec/docker/cli-plugins/docker-buildx
-}
+find_restic() { conda_variable RESTIC restic=0.18.1 bin/restic; }
 
 # The stock restic as RESTIC, and an S3 server as MINIO.
 find_backup_peers() {
-  conda_variable RESTIC restic=0.18.1 bin/restic || debian_variable RESTIC restic usr/bin/restic ||
-    fail 'the tests need the package restic, which cannot be downloaded'
-  conda_variable MINIO minio-server=2025.01.20.14.49.07 bin/minio || left_out 'MinIO, for backups to S3' "$by_conda"
+  find_restic
+  conda_variable MINIO minio-server=2025.01.20.14.49.07 bin/minio
 }
 
 # The programs of the stand-in images, with all that they need, in the tree SKEP_STAND_INS. `find_stand_ins all` adds
@@ -181,15 +176,16 @@ find_stand_ins() {
   [ "${1:-}" != all ] || packages+=(php-pgsql prometheus prometheus-node-exporter rabbitmq-server)
   export SKEP_STAND_INS=$cache/debian/stand-ins
   unpack_beyond "$SKEP_STAND_INS" /dev/null "${packages[@]}" || fail "the tests need these packages, which cannot be downloaded: ${packages[*]}"
+  # MariaDB's files are in one of these, by the release of Debian. Its image takes both.
+  mkdir -p "$SKEP_STAND_INS"/usr/share/{mysql,mariadb}
 }
 
-# What the scenarios of tests/differential/ run. The recorded answers are those of this one version of the CLI. Fails
-# without micromamba.
+# What the scenarios of tests/differential/ run.
 find_scenario_programs() {
   local packages=(busybox-static libc-bin util-linux systemd openssh-server logrotate sudo gosu tini dumb-init iputils-ping libcap2-bin keyutils nginx-light redis-server)
-  conda_variable SCENARIO_CLI docker-cli=28.3.1 bin/docker && find_compose && [ -n "${COMPOSE:-}" ] || return 1
   find_tools
-  export SCENARIO_PROGRAMS=$cache/debian/programs SCENARIO_RUNC=$cache/debian/runc/usr/sbin/runc
+  find_compose
+  export SCENARIO_CLI=$DOCKER SCENARIO_PROGRAMS=$cache/debian/programs SCENARIO_RUNC=$cache/debian/runc/usr/sbin/runc
   debian_program jq usr/bin/jq && unpack "$cache/debian/runc" runc && unpack_beyond "$SCENARIO_PROGRAMS" /dev/null "${packages[@]}" ||
     fail "the tests need these packages, which cannot be downloaded: jq runc ${packages[*]}"
 }
@@ -203,7 +199,6 @@ find_scenario_engine() {
 # What tests/tests/e2e/kube_tasks/programs.rs runs: OpenTofu with its provider in the folder OPENTOFU, and a tree with
 # Patroni, PostgreSQL and kopf as OPERATORS.
 find_kubernetes_programs() {
-  [ -n "${PATRONI_EXAMPLES:-}" ] || left_out Patroni "set PATRONI_EXAMPLES to the folder kubernetes of Patroni 4's repository" '::patroni_'
   export OPENTOFU=$cache/conda/opentofu OPERATORS=$cache/debian/operators
   conda_packages "$OPENTOFU" opentofu=1.11.5 terraform-provider-kubernetes=3.1.0 &&
     unpack_beyond "$OPERATORS" /dev/null bash dash coreutils sed libc-bin python3 python3-psycopg2 postgresql &&

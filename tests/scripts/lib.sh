@@ -1,7 +1,6 @@
 # Shared by deploy/test and the scripts in this folder.
 # shellcheck shell=bash source-path=SCRIPTDIR disable=SC2034,SC2154 # deploy/lib.sh sets `top`, and callers read what is left out
 . "$(dirname "${BASH_SOURCE[0]}")/../../deploy/lib.sh"
-. "$top/tests/scripts/cache.sh"
 . "$top/tests/scripts/clients.sh"
 
 # The commits of the earlier releases, the latest last.
@@ -28,10 +27,10 @@ build_release() {
   mkdir -p "$place"
   # Outside of this workspace, to which cargo would otherwise count it.
   source=$(mktemp -d -p /var/tmp)
-  git -C "$top" archive "$1" | tar -x -C "$source"
-  # shellcheck disable=SC2016 # the other shell has those variables
-  (cd "$source" && env -u CARGO_TARGET_DIR bash -c '. deploy/lib.sh && build_skep && install "$SKEP" "$SKEP_SHIM" "$0"' "$place") &&
-    touch "$place/complete"
+  as_builder git -C "$top" archive "$1" | tar -x -C "$source"
+  return_files "$source"
+  (cd "$source" && as_builder env -u CARGO_TARGET_DIR bash -c '. deploy/lib.sh && build_skep') &&
+    install "$source"/target/debug/skep{,-shim} "$place" && touch "$place/complete"
   rm -r "$source"
   find_release "$1" || fail "$1 does not build"
 }
@@ -50,12 +49,9 @@ find_releases() {
   done
 }
 
-# WHAT ADVICE [TESTS]: records a program that cannot be had, and a regular expression for the end-to-end tests that
-# cannot start without it. With CI=true that fails the run.
+# WHAT ADVICE: records a program that cannot be had. With CI=true that fails the run.
 left_out() {
   [ "${CI:-}" != true ] || fail "$1 is missing, and with CI=true every check must run: $2"
   omissions+=("$1: $2")
-  [ $# -lt 3 ] || omitted_tests+=" - test(/$3/)"
 }
 omissions=()
-omitted_tests=

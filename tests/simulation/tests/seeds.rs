@@ -10,7 +10,12 @@ fn simulate(arguments: &[&str]) -> Output {
 
 #[test]
 fn the_invariants_hold() {
-    simulate(&["2", "2", "--jobs=1", "--shrink=0"]);
+    simulate(&["2", "--shrink=0"]);
+}
+
+#[test]
+fn the_invariants_hold_for_another_seed() {
+    simulate(&["3", "--shrink=0"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 # Puts other people's programs into the cache folder, without installing anything on the machine. Part of lib.sh.
-# shellcheck shell=bash disable=SC2154 # deploy/lib.sh sets `cache`
+# shellcheck shell=bash disable=SC2154 # lib.sh sets `top` and `cache`
 
-PATH=$PATH:$cache/bin
+PATH=$cache/bin:$PATH
 # The nodes of labs in tests see this folder.
 export SKEP_CACHE=$cache
 
@@ -68,13 +68,18 @@ launcher() {
 # FOLDER: lets all programs of this script find the libraries that were unpacked there.
 use_libraries() { export LD_LIBRARY_PATH=${LD_LIBRARY_PATH:+$LD_LIBRARY_PATH:}$1/usr/lib/$HOSTTYPE-linux-gnu; }
 
-# PACKAGE PATH: makes sure that the PATH has a program of the distribution.
+# PACKAGE PATH: puts a program of the distribution on the PATH, ahead of others of its name. It is the installed one, else
+# an unpacked one.
 debian_program() {
-  local place=$cache/debian/$1 script
-  ! command -v "${2##*/}" >/dev/null || return 0
-  unpack "$place" "$1" && script=$(launcher "$place" "$2") || return 1
+  local place=$cache/debian/$1 program
+  if is_installed "$1"; then
+    program=/$2
+  else
+    unpack "$place" "$1" && program=$(launcher "$place" "$2") || return 1
+  fi
+  [ -x "$program" ] || return 1
   mkdir -p "$cache/bin"
-  ln -sf "$script" "$cache/bin/"
+  [ "$(readlink "$cache/bin/${2##*/}")" = "$program" ] || ln -sf "$program" "$cache/bin/"
 }
 
 # VARIABLE PACKAGE PATH: names a program of the distribution in a variable.
@@ -84,23 +89,21 @@ debian_variable() {
   export "$1=$script"
 }
 
-# VARIABLE PACKAGE=VERSION PATH: names a program of conda-forge in a variable.
-conda_variable() {
-  local place=$cache/conda/${2/=/-}
-  conda_packages "$place" "$2" && export "$1=$place/$3"
+# FOLDER PACKAGE...: installs packages of conda-forge there, once. The client is conda's library for Python.
+conda_packages() {
+  local place=$1 client=$cache/python/conda
+  shift
+  [ "$(cat "$place/packages" 2>/dev/null)" != "$*" ] || return 0
+  rm -rf "$place"
+  pip_install "$client" py-rattler==0.30.2 && "$client/bin/python" "$top/deploy/conda.py" "$cache/conda/cache" "$place" "$@" &&
+    printf '%s\n' "$*" >"$place/packages"
 }
 
-# PROGRAM=VERSION: makes sure that the PATH has a subcommand of cargo. It is conda-forge's, or else compiled here.
-cargo_program() {
-  local name=${1%=*} place=$cache/conda/${1/=/-}
-  ! command -v "$name" >/dev/null || return 0
-  mkdir -p "$cache/bin"
-  if conda_packages "$place" "$1"; then
-    ln -sf "$place/bin/$name" "$cache/bin/"
-  else
-    say "compiling $name, once; with micromamba it would be downloaded"
-    cargo install --quiet --debug --locked --root "$cache" "${1/=/@}"
-  fi
+# VARIABLE PACKAGE=VERSION PATH: names a program of conda-forge in a variable, or ends the script.
+conda_variable() {
+  local place=$cache/conda/${2/=/-}
+  conda_packages "$place" "$2" || fail "$2 cannot be downloaded from conda-forge: check the network, then run this again"
+  export "$1=$place/$3"
 }
 
 # FOLDER ARGUMENT...: runs `pip install` for a virtual environment, which it makes with the distribution's pip.
@@ -108,8 +111,8 @@ pip_install() {
   local place=$1 pip=$cache/debian/pip
   shift
   ! grep -qsxF -- "$*" "$place/installed" || return 0
-  unpack "$pip" python3-pip-whl || return 1
-  [ -x "$place/bin/python" ] || python3 -m venv --without-pip "$place" || return 1
+  need_packages python3 >&2 && unpack "$pip" python3-pip-whl || return 1
+  [ -x "$place/bin/python" ] || /usr/bin/python3 -m venv --without-pip "$place" || return 1
   "$place/bin/python" "$(echo "$pip"/usr/share/python-wheels/pip-*.whl)/pip" install --quiet --no-cache-dir --no-warn-conflicts "$@" &&
     printf '%s\n' "$*" >>"$place/installed"
 }
