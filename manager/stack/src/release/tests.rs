@@ -157,6 +157,26 @@ fn a_service_with_data_that_has_started_returns_only_if_it_keeps_ending() {
 }
 
 #[test]
+fn a_service_that_waits_for_a_failed_migration_returns_before_its_own_update_has_failed() {
+    let mut fake = cluster("db=db:1 web=x:1");
+    let file = |migrate: &str, web: &str| {
+        format!(
+            "services: {{db: {{image: 'db:1', restart: always, volumes: ['data:/d']}}, \
+             migrate: {{image: '{migrate}', restart: 'no'}}, \
+             web: {{image: '{web}', restart: always, \
+             depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}}}\nvolumes: {{data: }}"
+        )
+    };
+    fake.apply(&file("x:1", "x:1"));
+    pass(&mut fake, 100);
+    fake.rollouts.get_mut("crashes").unwrap().has_given_up = true;
+    fake.apply(&file("crashes", "waits"));
+    pass(&mut fake, 10);
+    assert!(running(&fake).ends_with("web=x:1"), "{}", running(&fake));
+    assert_eq!(failure(&fake).outcome(STACK), ["back at the earlier version: demo_web"]);
+}
+
+#[test]
 fn a_failed_one_off_undoes_nothing_unless_a_service_waits_for_it() {
     for (condition, expected, state) in [
         ("service_started", "seed=waits web=x:2", "applied, a one-off failed"),

@@ -7,12 +7,14 @@
 //! | has no data | any | returns, so that one version runs |
 //! | has data | does not fail | stays |
 //! | has data | fails, and has no data of its own | returns |
+//! | has data | waits for a one-off that has failed | returns |
 //! | has data | has data, and keeps ending or has never started | returns |
 //! | has data | has data, and has started | stays, however late it is |
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::ClusterState;
+use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::FailureAction;
 use skep_proto::model::stack::release::{Part, Undo};
 use skep_proto::model::survey::FoundContainer;
@@ -35,7 +37,10 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
     services.retain(|service| observe::is_of(&service.spec.annotations, one.stack()));
     let mut specs = services.iter().map(|service| &service.spec).chain(earlier.values().copied());
     let has_data = specs.any(|spec| spec.task.holds_data());
-    let may_return = |member: &Member, part: &Part| !has_data || has_failed(member, *part, culprit);
+    let has_given_up = Member::of(state, culprit, now).is_some_and(|culprit| culprit.rollout.has_given_up);
+    let may_return = |member: &Member, part: &Part| {
+        !has_data || has_failed(member, *part, culprit) || (has_given_up && awaits_completion(member, culprit))
+    };
     let members = written(state, one, now);
 
     // Compose's containers cannot reach the stack's services, so all of them return or none.
@@ -107,6 +112,14 @@ fn has_failed(member: &Member, part: Part, culprit: &str) -> bool {
     // The crashes of any other may still end. Its own update rolls it back if they do not.
     let has_own_rollback = part == Part::Changed && member.service.spec.update.is_some();
     rollout.has_given_up || (rollout.failed.is_some() && !has_own_rollback && !member.has_storage())
+}
+
+/// Whether the new version cannot start before `one_off` has completed. Its own update fails with the one-off, a moment
+/// before or after the release does.
+fn awaits_completion(member: &Member, one_off: &str) -> bool {
+    let dependencies = dependency::read(&member.service.spec.annotations.labels).unwrap_or_default();
+    let is_awaited = |one: &Dependency| one.service == one_off && one.condition == Condition::CompletedSuccessfully;
+    !member.rollout.has_started && dependencies.iter().any(is_awaited)
 }
 
 /// It may be a migration, which must not be cut short.
