@@ -38,6 +38,7 @@ unpack_beyond() {
   shift 2
   for package in "$@"; do
     grep -qsxF "$package" "$place/unpacked" && continue
+    echo "downloading $*" >&2
     archives=$place/archives
     mkdir -p "$archives/partial"
     cached_apt --download-only --reinstall -o "Dir::State::status=$status" -o "Dir::Cache::archives=$archives" \
@@ -94,6 +95,7 @@ conda_packages() {
   local place=$1 client=$cache/python/conda
   shift
   [ "$(cat "$place/packages" 2>/dev/null)" != "$*" ] || return 0
+  echo "downloading $*" >&2
   rm -rf "$place"
   pip_install "$client" py-rattler==0.30.2 && "$client/bin/python" "$top/deploy/conda.py" "$cache/conda/cache" "$place" "$@" &&
     printf '%s\n' "$*" >"$place/packages"
@@ -111,6 +113,7 @@ pip_install() {
   local place=$1 pip=$cache/debian/pip
   shift
   ! grep -qsxF -- "$*" "$place/installed" || return 0
+  echo "downloading $*" >&2
   need_packages python3 >&2 && unpack "$pip" python3-pip-whl || return 1
   [ -x "$place/bin/python" ] || /usr/bin/python3 -m venv --without-pip "$place" || return 1
   "$place/bin/python" "$(echo "$pip"/usr/share/python-wheels/pip-*.whl)/pip" install --quiet --no-cache-dir --no-warn-conflicts "$@" &&

@@ -11,7 +11,7 @@ lab_obstacle() {
   elif ! can_create_cgroup; then
     echo "no cgroup with controllers can be created in /sys/fs/cgroup: $advice"
   elif ! unshare --net sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward' 2>/dev/null; then
-    echo "/proc/sys is read-only: $advice"
+    echo "/proc/sys is read-only, or the capability NET_ADMIN is missing: $advice"
   elif [ ! -c /dev/net/tun ]; then
     echo "/dev/net/tun is missing: $advice"
   elif has_apparmor && [ ! -r /sys/kernel/security/apparmor/profiles ]; then
@@ -107,7 +107,7 @@ available_memory() {
 need_memory() {
   local available
   available=$(available_memory)
-  [ "$available" -ge "$1" ] || fail "too little memory: this needs $1 MiB, and $available MiB are available: end other programs, or add swap"
+  [ "$available" -ge "$1" ] || fail "too little memory: this needs $1 MiB, and $available MiB are available: end other programs, add swap, or raise the limit of the container or cgroup"
   processors=$(nproc)
   [ $((available / $1)) -ge "$processors" ] || processors=$((available / $1))
   export CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-$processors}

@@ -5,6 +5,8 @@
 home_of() { getent passwd "$1" | cut -d: -f6; }
 
 target=${CARGO_TARGET_DIR:-$top/target}
+# The scripts look for the programs there, whatever cargo's configuration says.
+export CARGO_TARGET_DIR=$target
 # The user of sudo, unless the checkout is root's own. Empty if whoever runs this compiles.
 builder=
 if [ "$EUID" -eq 0 ] && [ "${SUDO_USER:-root}" != root ] && [ ! -O "$top" ]; then
@@ -56,7 +58,7 @@ find_cargo() {
   fi
   PATH=$home/.cargo/bin:$PATH
   has_cargo "$wanted" ||
-    fail "skep needs Rust $wanted or later, and ${builder:-$(id -un)} has $(cargo --version 2>/dev/null || echo 'no cargo'): run \`rustup update\` or install rustup (https://rustup.rs), then run this again"
+    fail "skep needs Rust $wanted or later, and ${builder:-$(id -un)} has $(cargo --version 2>/dev/null || echo 'no working cargo on the PATH or in ~/.cargo'): run \`rustup update stable && rustup default stable\` or install rustup (https://rustup.rs), then run this again"
 }
 
 # COMMAND ARGUMENT...: cargo's `run`, `test` or `bench`, for a program that needs root. The builder compiles it, and

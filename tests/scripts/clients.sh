@@ -2,7 +2,7 @@
 # machine has, and is put on the PATH or named in a variable. Part of lib.sh.
 # shellcheck shell=bash disable=SC2154 # deploy/lib.sh sets `cache`
 
-by_apt='it needs Debian 12 or later, and its package sources'
+by_apt='check the network, and that apt has the sources of Debian 12 or later'
 
 # What a lab runs.
 find_lab_programs() {

@@ -52,7 +52,7 @@ failed_in_junit() {
 # STATUS: the last lines of a run, and its exit code.
 summarize() {
   if [ -n "$stage" ]; then
-    failures+=("the stage $stage has ended early, and later ones have not run")
+    failures+=("the stage $stage was interrupted or could not continue, and later ones have not run")
     record
   fi
   say 'summary'
