@@ -91,7 +91,7 @@ fn other_crates() -> Vec<(String, syn::File)> {
     let mut crates: Vec<_> = apis.filter(|path| !path.ends_with("docker")).collect();
     crates.sort();
     crates.extend(
-        ["../../manager/observe", "../../manager/stack", "../../daemon"].map(|path| Path::new(HERE).join(path)),
+        ["../../api/observe", "../../api/stack", "../../daemon"].map(|path| Path::new(HERE).join(path)),
     );
     crates.iter().map(|path| path.join("src")).filter(|path| path.is_dir()).flat_map(|path| read(&path)).collect()
 }
