@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use skep_core::volumes::protection::restored;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Stored;
 use skep_proto::model::document::records::ApiSetting;
@@ -22,7 +23,6 @@ use crate::raft::machine::Machine;
 use crate::raft::seal::Sealer;
 use crate::raft::types::Peer;
 use crate::store::{Change, Entry, Group, Outcome, Replica, State};
-use crate::volumes::protection::restored;
 
 /// Bits of an index below its epoch. A cluster writes far fewer entries in a second, and indexes stay below 2^53, which
 /// JavaScript's numbers can hold, until the year 2242.

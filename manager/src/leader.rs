@@ -8,19 +8,17 @@ use skep_io::thread::Workers;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::autoscale::Autoscaler;
 use crate::clock::Clocks;
 use crate::control::Control;
 use crate::dispatcher::Dispatcher;
 use crate::gateway::certificates::{self, Certificates};
 use crate::gateway::way_in::keeper::Keeper;
+use crate::leases::Grants;
+use crate::membership;
 use crate::raft::Raft;
-use crate::reconcile::{self, Planner};
+use crate::reconcile::{self, Planner, Runner, start_planners};
 use crate::stacks::StackParts;
 use crate::store::{Propose, Store};
-use crate::volumes::protection::Protector;
-use crate::volumes::protection::leases::Grants;
-use crate::{allocator, membership, orchestrator, reaper, scheduler};
 
 pub struct Leader {
     pub store: Arc<Store>,
@@ -60,19 +58,11 @@ impl Leader {
     }
 
     fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
-        self.run_planner(parts, orchestrator::Orchestrator::default(), stop);
-        // A job that is due at midnight must not run at another time of day.
-        let (store, proposer, wall) =
-            (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.wall));
-        parts.spawn(erase(reconcile::run(crate::cron::Schedules, store, proposer, wall, stop.clone())));
-        self.run_planner(parts, allocator::Allocator::default(), stop);
-        self.run_planner(parts, scheduler::Scheduler::default(), stop);
-        self.run_planner(parts, crate::volumes::Recorder, stop);
-        self.run_planner(parts, crate::volumes::moves::Moves::default(), stop);
         self.grants.begin_term();
-        self.run_planner(parts, Protector::new(Arc::clone(&self.grants)), stop);
+        let (mut term, grants) = (Term { leader: self, parts, stop }, Arc::clone(&self.grants));
+        start_planners(&mut term, Arc::new(move |volume| grants.remaining(volume)), self.dispatcher.reports());
+        term.run(crate::ca::rotation::Rotation);
         parts.spawn(erase(Arc::clone(&self.control).run_state_backups(stop.clone())));
-        self.run_planner(parts, Autoscaler::new(self.dispatcher.reports()), stop);
         parts.spawn(erase(reconcile::drive(
             self.certificates(),
             Arc::clone(&self.store),
@@ -82,8 +72,6 @@ impl Leader {
         let (store, proposer, clock) =
             (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.cluster));
         parts.spawn(erase(Keeper::new(store, proposer, Arc::clone(&self.way_in), clock).run(stop.clone())));
-        self.run_planner(parts, reaper::Reaper::default(), stop);
-        self.run_planner(parts, crate::ca::rotation::Rotation, stop);
         let (store, control, clock) =
             (Arc::clone(&self.store), Arc::clone(&self.control), Arc::clone(&self.clocks.cluster));
         parts.spawn(erase(crate::stacks::run(self.stacks.clone(), store, control, clock, self.workers, stop.clone())));
@@ -105,10 +93,20 @@ impl Leader {
             registering: Default::default(),
         }))
     }
+}
 
-    fn run_planner<P: Planner>(&self, parts: &mut JoinSet<()>, planner: P, stop: &CancellationToken) {
-        let (store, proposer, clock) =
-            (Arc::clone(&self.store), Arc::clone(&self.proposer), Arc::clone(&self.clocks.cluster));
-        parts.spawn(erase(reconcile::run(planner, store, proposer, clock, stop.clone())));
+/// Runs each planner in a task of its own, until the term ends.
+struct Term<'a> {
+    leader: &'a Leader,
+    parts: &'a mut JoinSet<()>,
+    stop: &'a CancellationToken,
+}
+
+impl Runner for Term<'_> {
+    fn run<P: Planner>(&mut self, planner: P) {
+        let Leader { store, proposer, clocks, .. } = self.leader;
+        let clock = Arc::clone(if P::FOLLOWS_TIME_OF_DAY { &clocks.wall } else { &clocks.cluster });
+        let driver = reconcile::run(planner, Arc::clone(store), Arc::clone(proposer), clock, self.stop.clone());
+        self.parts.spawn(erase(driver));
     }
 }

@@ -33,6 +33,7 @@ use crate::clock::Clocks;
 use crate::control::{AttachmentService, Control, FloatingService, ImageService, Parts, VolumeService};
 use crate::dispatcher::grpc::{RelayService, SessionService, StreamService};
 use crate::dispatcher::{self, Dispatcher, Leadership, Links, Relay, StoreAdapter, Streams};
+use crate::leases::Grants;
 use crate::lock::Lock;
 use crate::membership::{Membership, MembershipService};
 use crate::raft;
@@ -50,7 +51,6 @@ use crate::rpc::server::{Listener, Server};
 use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
 use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
-use crate::volumes::protection::leases::Grants;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
 const RAFT_THREADS: usize = 2;

@@ -29,6 +29,8 @@ use std::sync::Arc;
 use skep_backend::{ControlError, ControlPlane, Engine, EngineError, RemoteEngines, Swarm, counters};
 use skep_proto::model::{Clock, NodeId};
 
+pub use survey::Surveys;
+
 /// What an API needs on one node.
 #[derive(Clone)]
 pub struct Backend {

@@ -9,7 +9,7 @@ use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState, route};
 
-use crate::Backend;
+use crate::Surveys;
 
 /// A route to a port on which its service does not listen.
 pub struct DeadRoute {
@@ -40,13 +40,13 @@ impl fmt::Display for DeadRoute {
 
 /// By the name of the service.
 pub async fn dead_routes(
-    backend: &Backend,
+    surveys: &dyn Surveys,
     state: &dyn ClusterState,
     mut services: Vec<Arc<Service>>,
 ) -> BTreeMap<String, DeadRoute> {
     services.retain(|service| AwaitedPorts::of(&service.spec, false).is_some());
     let ids = Vec::from_iter(services.iter().map(|service| service.id));
-    let mut open = listening(backend, state, ids).await;
+    let mut open = listening(surveys, state, ids).await;
     let dead = |service: Arc<Service>| {
         Some((service.spec.annotations.name.clone(), DeadRoute::of(&service.spec, open.remove(&service.id)?)?))
     };
@@ -55,7 +55,7 @@ pub async fn dead_routes(
 
 /// The ports of the oldest running task of each service that is to stay, and whose node answers.
 pub async fn listening(
-    backend: &Backend,
+    surveys: &dyn Surveys,
     state: &dyn ClusterState,
     services: Vec<ServiceId>,
 ) -> BTreeMap<ServiceId, BTreeSet<u16>> {
@@ -72,6 +72,6 @@ pub async fn listening(
     let nodes = BTreeSet::from_iter(tasks.values().filter_map(|task| task.node));
     let query = SurveyQuery { listening: tasks.keys().cloned().collect(), ..SurveyQuery::default() };
     let found =
-        backend.survey(nodes.into_iter().collect(), &query).await.into_values().flat_map(|survey| survey.listening);
+        surveys.survey(nodes.into_iter().collect(), &query).await.into_values().flat_map(|survey| survey.listening);
     found.filter_map(|(container, ports)| Some((tasks.get(&container)?.service?, ports))).collect()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use skep_proto::model::NodeId;
@@ -18,9 +19,19 @@ const PARALLEL: usize = 64;
 /// How long a node may take. A path on a file server that is down never answers.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Backend {
+/// What a plan asks of nodes and registries.
+#[async_trait]
+pub trait Surveys: Send + Sync {
     /// The answers of those nodes that give one.
-    pub async fn survey(&self, nodes: Vec<NodeId>, query: &SurveyQuery) -> BTreeMap<NodeId, Survey> {
+    async fn survey(&self, nodes: Vec<NodeId>, query: &SurveyQuery) -> BTreeMap<NodeId, Survey>;
+
+    /// The `VOLUME`s of the image that [`Backend::distribution`] finds; `None` if it cannot be read.
+    async fn image_volumes(&self, reference: &str, auth: Option<RegistryAuth>) -> Option<Vec<String>>;
+}
+
+#[async_trait]
+impl Surveys for Backend {
+    async fn survey(&self, nodes: Vec<NodeId>, query: &SurveyQuery) -> BTreeMap<NodeId, Survey> {
         let ask = |node: NodeId| async move {
             let asking = async {
                 match self.node() == Some(node) {
@@ -34,8 +45,7 @@ impl Backend {
         answers.into_iter().flatten().collect()
     }
 
-    /// The `VOLUME`s of the image that [`Self::distribution`] finds; `None` if it cannot be read.
-    pub async fn image_volumes(&self, reference: &str, auth: Option<RegistryAuth>) -> Option<Vec<String>> {
+    async fn image_volumes(&self, reference: &str, auth: Option<RegistryAuth>) -> Option<Vec<String>> {
         if is_builtin(reference) {
             return Some(Vec::new());
         }
@@ -54,7 +64,9 @@ impl Backend {
         };
         tokio::time::timeout(REGISTRY, search).await.ok()?
     }
+}
 
+impl Backend {
     /// OCI image-spec, `manifest.md` and `config.md`.
     async fn volumes_of_copy(&self, copy: &Copy) -> Option<Vec<String>> {
         let manifest: Value = serde_json::from_slice(&copy.shared.manifest).ok()?;

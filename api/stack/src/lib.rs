@@ -9,8 +9,6 @@ mod admission;
 mod consent;
 mod credentials;
 mod decide;
-#[cfg(test)]
-mod fake;
 pub mod files;
 pub mod follow;
 pub mod inventory;
@@ -36,6 +34,8 @@ pub mod settings;
 mod stacks;
 mod storage;
 mod takeover;
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;
 mod unattended;

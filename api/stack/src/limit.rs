@@ -455,13 +455,13 @@ impl<'a> Scope<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, STACK};
+    use crate::testing::{Cluster, STACK};
 
     fn refusal(service: &str) -> String {
-        let fake = Fake::default();
-        let request = fake.request(&format!("services: {{a: {{{service}}}}}"));
+        let cluster = Cluster::new();
+        let request = cluster.request(&format!("services: {{a: {{{service}}}}}"));
         StackLimit::of_token([STACK.to_owned()])
-            .check_request(&request, &fake)
+            .check_request(&request, &*cluster.state())
             .err()
             .map(|e| e.to_string())
             .unwrap_or_default()
@@ -478,15 +478,16 @@ mod tests {
 
     #[test]
     fn a_volume_is_judged_in_every_slot() {
-        let mut fake = Fake::default();
-        fake.apply("services: {db: {image: x}}");
-        let labels = &mut Arc::make_mut(fake.services.get_mut("demo_db").unwrap()).spec.annotations.labels;
-        labels.insert(STACK_LABEL.into(), "demo_27".into());
+        let mut cluster = Cluster::new();
+        cluster.apply("services: {db: {image: x}}");
+        cluster.change_service("demo_db", |own| {
+            _ = own.spec.annotations.labels.insert(STACK_LABEL.into(), "demo_27".into())
+        });
         let is_allowed = |name: &str| {
             let text =
                 format!("{{services: {{a: {{image: x, volumes: ['v:/v']}}}}, volumes: {{v: {{name: '{name}'}}}}}}");
-            let request = fake.request(&text.replace('#', SLOT));
-            StackLimit::of_token([STACK.to_owned()]).check_request(&request, &fake).is_ok()
+            let request = cluster.request(&text.replace('#', SLOT));
+            StackLimit::of_token([STACK.to_owned()]).check_request(&request, &*cluster.state()).is_ok()
         };
         let names = ["demo_data_#", "demo_#_data", "demo_2#_data", "demo_#7_data", "demo_{{.Node.Hostname}}"];
         assert_eq!(names.map(is_allowed), [true, false, false, false, false]);
@@ -494,15 +495,16 @@ mod tests {
 
     #[test]
     fn an_image_that_another_stack_runs_is_not_the_tokens() {
-        let mut fake = Fake::default();
-        fake.apply("services: {a: {image: 'shop-tools:1'}}");
+        let mut cluster = Cluster::new();
+        cluster.apply("services: {a: {image: 'shop-tools:1'}}");
         let limit = StackLimit::of_token(["shop".to_owned()]);
         assert_eq!(
-            ["shop-tools:1", "shop-tools:2", "shop:1"].map(|image| limit.owns_image(image, &fake)),
+            ["shop-tools:1", "shop-tools:2", "shop:1"].map(|image| limit.owns_image(image, &*cluster.state())),
             [false, true, false]
         );
-        let labels = &mut Arc::make_mut(fake.services.get_mut("demo_a").unwrap()).spec.annotations.labels;
-        labels.insert(STACK_LABEL.into(), "shop-admin".into());
-        assert!(!limit.owns_image("shop-admin:2", &fake));
+        cluster.change_service("demo_a", |own| {
+            _ = own.spec.annotations.labels.insert(STACK_LABEL.into(), "shop-admin".into())
+        });
+        assert!(!limit.owns_image("shop-admin:2", &*cluster.state()));
     }
 }

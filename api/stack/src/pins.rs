@@ -151,28 +151,28 @@ mod tests {
     use skep_proto::model::image_transfer::ImageCopies;
 
     use super::*;
-    use crate::fake::Fake;
+    use crate::testing::Cluster;
 
     #[test]
     fn a_removed_service_finds_its_image_without_a_registry_in_the_revision() {
         let pinned = format!("x:1@sha256:{}", "a".repeat(64));
-        let mut fake = Fake::default();
-        fake.apply(&format!("services: {{web: {{image: '{pinned}'}}}}"));
-        let request = fake.request("services: {web: {image: 'x:1'}, new: {image: 'x:1'}}");
+        let mut cluster = Cluster::new();
+        cluster.apply(&format!("services: {{web: {{image: '{pinned}'}}}}"));
+        let request = cluster.request("services: {web: {image: 'x:1'}, new: {image: 'x:1'}}");
         let local = |image: &str| LocalImages { images: [(image.to_owned(), ImageCopies::default())].into() };
-        assert!(earlier_pins(&request, &fake, &local(&pinned)).is_empty());
-        fake.services.clear();
-        assert!(earlier_pins(&request, &fake, &local("x:1@sha256:b")).is_empty());
-        let found = earlier_pins(&request, &fake, &local(&pinned));
+        assert!(earlier_pins(&request, &*cluster.state(), &local(&pinned)).is_empty());
+        cluster.remove_services();
+        assert!(earlier_pins(&request, &*cluster.state(), &local("x:1@sha256:b")).is_empty());
+        let found = earlier_pins(&request, &*cluster.state(), &local(&pinned));
         assert_eq!(found, BTreeMap::from([(("demo_web".to_owned(), full_image("x:1")), pinned)]));
     }
 
     #[test]
     fn an_older_image_does_not_replace_a_pin_while_a_node_is_silent() {
         let [own, other] = ["a", "b"].map(|digit| format!("sha256:{}", digit.repeat(64)));
-        let mut fake = Fake::default();
-        fake.apply(&format!("services: {{web: {{image: 'x:1@{own}'}}}}"));
-        let service = fake.service_named("demo_web").unwrap();
+        let mut cluster = Cluster::new();
+        cluster.apply(&format!("services: {{web: {{image: 'x:1@{own}'}}}}"));
+        let service = cluster.state().service_named("demo_web").unwrap();
         for (digest, at, is_certain, is_kept) in [
             (&other, 0, false, true),
             (&other, 0, true, false),
@@ -180,7 +180,7 @@ mod tests {
             (&own, 0, false, false),
         ] {
             let found = LocalImage { digest: digest.clone(), tagged_at: Timestamp(at), is_certain };
-            assert_eq!(newer_pin(&fake, &service, "x:1", &found).is_some(), is_kept);
+            assert_eq!(newer_pin(&*cluster.state(), &service, "x:1", &found).is_some(), is_kept);
         }
     }
 }

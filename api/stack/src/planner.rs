@@ -22,7 +22,7 @@ use crate::record::{self, Apply, Object, Restore, Stage, Target};
 use crate::{kept_images, observe, release};
 
 /// Targets in one plan.
-pub const BATCH: usize = 64;
+const BATCH: usize = 64;
 /// After this time, the manager that was storing an apply is taken for lost.
 const STORING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long after the start of an apply a refused removal is repeated: containers may still be leaving a network.
@@ -159,7 +159,7 @@ fn advance(state: &dyn ClusterState, apply: Apply, now: Timestamp) -> Vec<Action
     actions
 }
 
-pub fn restoring(step: Step, restore: Option<Restore>) -> Step {
+fn restoring(step: Step, restore: Option<Restore>) -> Step {
     let Some(Restore { has_completed }) = restore else { return step };
     match step {
         Step::CreateService(spec) => Step::RestoreService { present: None, spec, has_completed },
@@ -176,7 +176,7 @@ pub fn file_ids(state: &dyn ClusterState) -> Files {
 }
 
 /// The step that reaches a target; `None` if it is reached.
-pub fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Option<Step>, String> {
+fn step(state: &dyn ClusterState, target: &Target, files: &Files) -> Result<Option<Step>, String> {
     let name = &target.name;
     Ok(match target.wanted.clone() {
         Object::Stack(change) => {

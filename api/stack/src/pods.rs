@@ -13,7 +13,7 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
-use skep_proto::model::{ContainerSpec, Document, Service, Timestamp};
+use skep_proto::model::{ContainerSpec, Document, NetworkSpec, Service, Timestamp};
 
 use crate::observe::is_of;
 
@@ -62,12 +62,12 @@ pub fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String>
     hidden.map(warning).collect()
 }
 
-/// What the planner of the Kubernetes API does before it includes the first pods.
-pub fn missing_network(state: &dyn ClusterState) -> Option<Step> {
+/// What the planner of the Kubernetes API creates before it includes the first pods.
+pub fn missing_network(state: &dyn ClusterState) -> Option<NetworkSpec> {
     if state.networks().iter().any(|network| network.spec.annotations.name == POD_NETWORK) {
         return None;
     }
-    Some(Step::CreateNetwork(skep_manifest::kube::shared_network(skep_operations::pod_network::subnet(state)?)))
+    Some(skep_manifest::kube::shared_network(skep_operations::pod_network::subnet(state)?))
 }
 
 /// How far a namespace is from having the wanted pods.

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::control::Resolve;
 use skep_backend::stacks::Step;
 use skep_backend::state::{ClusterState, Followed};
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::spec::network::show_cluster;
 use skep_io::task::boxed;
@@ -15,7 +15,7 @@ use skep_io::thread::Workers;
 use skep_manifest::export::{Export, Exported};
 use skep_manifest::kube::known::StackContext;
 use skep_manifest::{compose, kube};
-use skep_operations::Backend;
+use skep_operations::{Backend, Surveys};
 use skep_plan::Wanted;
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::NodeId;
@@ -42,10 +42,13 @@ const PARALLEL_WRITES: usize = 64;
 
 /// The stacks of the cluster, as one manager serves them.
 pub struct Stacks {
-    control: Arc<dyn ControlPlane>,
+    documents: Arc<dyn Documents>,
+    /// Looks for backups of new volumes.
+    control: Option<Arc<dyn ControlPlane>>,
     node: Option<NodeId>,
     workers: Workers,
-    /// Looks up images, and names the author.
+    surveys: Option<Arc<dyn Surveys>>,
+    /// Looks up images, sends files, and names the author.
     backend: Option<Backend>,
     limit: Option<StackLimit>,
 }
@@ -55,12 +58,17 @@ impl Stacks {
     /// When this node is not a manager.
     pub fn new(backend: Backend) -> Result<Self, StackError> {
         let stacks = Self::without_images(backend.control()?, backend.node(), Workers::Threads);
-        Ok(Self { backend: Some(backend), ..stacks })
+        Ok(Self { surveys: Some(Arc::new(backend.clone())), backend: Some(backend), ..stacks })
     }
 
     /// For the manager of `node` where there is no engine, as in the simulation. It pins no images.
     pub fn without_images(control: Arc<dyn ControlPlane>, node: Option<NodeId>, workers: Workers) -> Self {
-        Self { control, node, workers, backend: None, limit: None }
+        Self { control: Some(Arc::clone(&control)), node, ..Self::on(control, None, workers) }
+    }
+
+    /// For a cluster that is only a state, and nodes that only answer surveys, as in a scenario.
+    pub fn on(documents: Arc<dyn Documents>, surveys: Option<Arc<dyn Surveys>>, workers: Workers) -> Self {
+        Self { documents, control: None, node: None, workers, surveys, backend: None, limit: None }
     }
 
     /// Applies are then checked against the limit. Other calls are the caller's to check.
@@ -75,7 +83,7 @@ impl Stacks {
     /// The apply is stored as a whole or not at all.
     pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
         let stack = &request.wanted.name;
-        if !request.dry_run && self.control.state().points(stack).is_ok_and(|points| points.is_restoring()) {
+        if !request.dry_run && self.documents.state().points(stack).is_ok_and(|points| points.is_restoring()) {
             return Err(ControlError::FailedPrecondition(format!(
                 "the stack {stack} is being restored; nothing was changed: apply afterwards"
             ))
@@ -106,11 +114,9 @@ impl Stacks {
         // A revision has the digests that it had.
         if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
             shortfall.images = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
-            warnings = open.0.pin(backend, &*self.control.state(), &mut request.wanted, resolve).await;
+            warnings = open.0.pin(backend, &*self.documents.state(), &mut request.wanted, resolve).await;
         }
-        let state = self.control.current_state().await?;
-        let resolver =
-            Resolver { state, backend: self.backend.as_ref(), limit: self.limit.as_ref(), workers: self.workers };
+        let resolver = self.resolver().await?;
         let (mut request, remarks) = resolver.run(request).await?;
         let author = self.backend.as_ref().and_then(|backend| backend.author.as_deref()).map(str::to_owned);
         let mut remarks = Remarks { author: author.clone(), ..remarks };
@@ -124,19 +130,21 @@ impl Stacks {
             return Ok(question);
         }
         remarks.losses.append(&mut attached.losses);
-        resolver.find_backups(&request, &mut remarks, &*self.control).await;
+        if let Some(control) = &self.control {
+            resolver.find_backups(&request, &mut remarks, &**control).await;
+        }
         warnings.append(&mut remarks.warnings);
         let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
-        let (services, now) = (request.wanted.services.keys().cloned().collect(), self.control.state().now());
+        let (services, now) = (request.wanted.services.keys().cloned().collect(), self.documents.state().now());
         let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
         if is_compose
             && !request.how.force
-            && let Some(backend) = &self.backend
+            && let Some(surveys) = self.surveys.as_deref()
         {
-            remarks.misdirected = release::ports::misdirected(backend, &*self.control.state(), &request.wanted).await;
+            remarks.misdirected = release::ports::misdirected(surveys, &*self.documents.state(), &request.wanted).await;
         }
         let (limit, containers) = (self.limit.clone(), remarks.takeover.clone());
-        shortfall.find_images(self.backend.as_ref(), &request, &*self.control.state()).await;
+        shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
         let (Decision { mut answer, mut targets, release }, index) = self
             .compute(move |state| {
                 if !request.dry_run {
@@ -159,12 +167,12 @@ impl Stacks {
             }
             return Ok(answer);
         };
-        check_managers(&*self.control.state(), self.node)?;
+        check_managers(&*self.documents.state(), self.node)?;
         if resolve != ResolveImage::Never {
             answer.warnings.extend(self.pin(&mut targets).await);
         }
-        if is_compose && let Some(backend) = &self.backend {
-            release::ports::record(backend, &*self.control.state(), &containers, &mut targets).await;
+        if is_compose && let Some(surveys) = self.surveys.as_deref() {
+            release::ports::record(surveys, &*self.documents.state(), &containers, &mut targets).await;
         }
         let recorded = self.compute(move |state| {
             kept_images::record(&mut targets, state);
@@ -173,11 +181,11 @@ impl Stacks {
         let targets = recorded.await?;
         answer.warnings.extend(targets.iter().find_map(|target| {
             let Object::Service { spec, .. } = &target.wanted else { return None };
-            skep_backend::gateway::terms(&spec.0, &*self.control)
+            skep_backend::gateway::terms(&spec.0, &*self.documents.state())
         }));
         release.describe(&answer, author.clone());
         let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
-        let storing = store(Arc::clone(&self.control), stack, index, record, targets, release);
+        let storing = store(Arc::clone(&self.documents), stack, index, record, targets, release);
         let storing = skep_io::task::spawn(async { Ok::<_, StackError>((storing.await?, takeover.await)) });
         let (number, unstopped) = storing.await.map_err(internal)??;
         answer.warnings.extend(unstopped);
@@ -186,6 +194,11 @@ impl Stacks {
             .iter_mut()
             .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
         Ok(answer)
+    }
+
+    async fn resolver(&self) -> Result<Resolver<'_>, ControlError> {
+        let (state, surveys) = (self.documents.current_state().await?, self.surveys.as_deref());
+        Ok(Resolver { state, surveys, node: self.node, limit: self.limit.as_ref(), workers: self.workers })
     }
 
     /// Plans the use of networks from outside the stack. Returns what follows an accepted apply: it removes the bridges and
@@ -197,7 +210,7 @@ impl Stacks {
     ) -> Result<impl Future<Output = Vec<String>> + use<>, StackError> {
         let mut bridges = Vec::new();
         if let (Some(backend), Some(_), None) = (&self.backend, &wanted.checkout, &self.limit) {
-            let state = self.control.state();
+            let state = self.documents.state();
             networks::share(wanted, remarks, &*state);
             bridges = networks::adopt(backend, wanted, remarks, &*state).await.map_err(internal)?;
         }
@@ -210,7 +223,7 @@ impl Stacks {
     async fn check_images(&self, request: &Request) -> Vec<skep_plan::Refusal> {
         let Some(backend) = &self.backend else { return Vec::new() };
         // A limited token may name any image, but must not have those of others removed.
-        let state = self.control.state();
+        let state = self.documents.state();
         let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
         if !request.dry_run {
             let images = kept_images::of_stack(&request.wanted).into_iter().filter(is_own).collect();
@@ -246,8 +259,8 @@ impl Stacks {
         let find = |state: &dyn ClusterState, number: Option<u64>| {
             Apply::all(state, stack).into_iter().rfind(|apply| number.is_none_or(|number| apply.number == number))
         };
-        let Some(mut apply) = find(&*self.control.current_state().await?, number) else { return Ok(None) };
-        let Followed { mut state, changes } = self.control.follow();
+        let Some(mut apply) = find(&*self.documents.current_state().await?, number) else { return Ok(None) };
+        let Followed { mut state, changes } = self.documents.follow();
         let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(wait)));
         loop {
             match state.document(&apply.document.path) {
@@ -263,13 +276,13 @@ impl Stacks {
 
     /// The releases that are kept, oldest first.
     pub async fn releases(&self, stack: &str) -> Result<Vec<Release>, StackError> {
-        let state = self.control.current_state().await?;
+        let state = self.documents.current_state().await?;
         Ok(StoredRelease::all(&*state, stack).into_iter().map(|one| one.release).collect())
     }
 
     /// The state of a release and of its services.
     pub async fn release(&self, stack: &str, number: u64) -> Result<ReleaseStatus, StackError> {
-        let (stack, now) = (stack.to_owned(), self.control.state().now());
+        let (stack, now) = (stack.to_owned(), self.documents.state().now());
         let read = self.compute(move |state| {
             let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
             let document = state.document(&Release::path(&stack, number)).ok_or_else(missing)?;
@@ -280,11 +293,11 @@ impl Stacks {
             Ok((ReleaseStatus::of(state, &StoredRelease { document, release }, now), steps))
         });
         let (mut status, steps) = read.await?;
-        if let (State::Succeeded, Some(backend)) = (&status.state, &self.backend) {
-            release::ports::note_dead_routes(backend, &*self.control.state(), &mut status.services).await;
+        if let (State::Succeeded, Some(surveys)) = (&status.state, self.surveys.as_deref()) {
+            release::ports::note_dead_routes(surveys, &*self.documents.state(), &mut status.services).await;
         }
         if let Some(Step::Put(draft)) = steps.into_iter().next() {
-            match self.control.put_document(draft.into_document()).await {
+            match self.documents.put_document(draft.into_document()).await {
                 Ok(_) | Err(ControlError::OutOfSequence) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -295,15 +308,16 @@ impl Stacks {
     /// Stops the apply that is in progress. Once this returns, it changes nothing more.
     pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
         loop {
-            let state = self.control.current_state().await?;
+            let state = self.documents.current_state().await?;
             let Some(apply) = Apply::all(&*state, stack).into_iter().find(Apply::is_open) else { return Ok(()) };
             let targets = apply.targets(&*state);
-            match self.control.put_document(apply.end(Some(CANCELLED)).into_document()).await {
+            match self.documents.put_document(apply.end(Some(CANCELLED)).into_document()).await {
                 Err(ControlError::OutOfSequence) => continue,
                 ended => drop(ended?),
             }
             // Steps that the leader has planned already are refused without their targets.
-            let removals: Vec<_> = targets.iter().map(|t| self.control.remove_document(t.id, t.meta.version)).collect();
+            let removals: Vec<_> =
+                targets.iter().map(|t| self.documents.remove_document(t.id, t.meta.version)).collect();
             let mut results: Vec<_> = stream::iter(removals).buffer_unordered(PARALLEL_WRITES).collect().await;
             results.retain(|result| !matches!(result, Err(ControlError::NotFound { .. })));
             return Ok(results.into_iter().collect::<Result<(), _>>()?);
@@ -324,10 +338,11 @@ impl Stacks {
 
     /// Records what a client of 0.4.0 has seen of a revision. The verdict on its release overrides that.
     pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
-        let config = self.control.config(&revisions::config_name(stack, revision, 1)).await?;
+        let control = self.control.as_ref().ok_or(ControlError::NotManager)?;
+        let config = control.config(&revisions::config_name(stack, revision, 1)).await?;
         let mut spec = config.spec.clone();
         spec.annotations.labels.insert(FAILED_LABEL.to_owned(), has_failed.to_string());
-        Ok(self.control.update_config(&config.id.to_string(), config.meta.version, spec).await?)
+        Ok(control.update_config(&config.id.to_string(), config.meta.version, spec).await?)
     }
 
     /// Writes what the cluster has of a stack as a file. Applying it changes nothing.
@@ -374,14 +389,14 @@ impl Stacks {
         &self,
         work: impl FnOnce(&dyn ClusterState) -> Result<T, StackError> + Send + 'static,
     ) -> Result<T, StackError> {
-        let state = self.control.current_state().await?;
+        let state = self.documents.current_state().await?;
         self.workers.run(move || work(&*state)).await.map_err(internal)?
     }
 }
 
 /// Writes the record, the targets and the release, and then the record again, which starts the apply. Returns its number.
 async fn store(
-    control: Arc<dyn ControlPlane>,
+    control: Arc<dyn Documents>,
     stack: String,
     decided_at: u64,
     record: Record,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
-use skep_operations::Backend;
+use skep_operations::{Backend, Surveys};
 use skep_plan::Refusal;
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::State;
@@ -47,10 +47,10 @@ impl Takeover {
     }
 
     /// The published ports on which the containers accept connections.
-    pub async fn listening(&self, backend: &Backend) -> BTreeSet<u16> {
+    pub async fn listening(&self, nodes: &dyn Surveys) -> BTreeSet<u16> {
         let all = || self.0.values().flatten();
         let query = SurveyQuery { listening: all().map(|found| found.id.clone()).collect(), ..SurveyQuery::default() };
-        let surveys = backend.survey(self.0.keys().copied().collect(), &query).await;
+        let surveys = nodes.survey(self.0.keys().copied().collect(), &query).await;
         let open = BTreeMap::from_iter(surveys.into_values().flat_map(|survey| survey.listening));
         let ports = all().flat_map(|found| found.published.iter().map(|ports| (open.get(&found.id), ports)));
         ports

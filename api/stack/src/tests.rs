@@ -1,16 +1,13 @@
-use std::sync::Arc;
-use std::time::Duration;
-
 use serde_json::json;
 use skep_backend::stacks::Step;
-use skep_backend::state::ClusterState;
-use skep_proto::model::ServiceMode;
+use skep_proto::model::document::Kind;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::{ServiceMode, ServiceSpec};
 
 use crate::StackError;
 use crate::decide::{check, decide};
-use crate::fake::{Fake, STACK};
 use crate::record::{Stage, all_targets};
+use crate::testing::{Cluster, STACK};
 
 /// Services with one image, a config and a secret.
 fn file(names: &[&str], image: &str, config: &str) -> String {
@@ -21,68 +18,74 @@ fn file(names: &[&str], image: &str, config: &str) -> String {
     )
 }
 
-fn images(fake: &Fake) -> Vec<String> {
-    fake.services.iter().map(|(name, service)| format!("{name} {}", service.spec.task.containers[0].image)).collect()
+fn images(cluster: &Cluster) -> Vec<String> {
+    let image = |spec: &ServiceSpec| format!("{} {}", spec.annotations.name, spec.task.containers[0].image);
+    cluster.services().iter().map(|service| image(&service.spec)).collect()
 }
 
-fn revisions(fake: &Fake) -> Vec<u64> {
-    fake.history().revisions.iter().map(|revision| revision.number).collect()
+fn revisions(cluster: &Cluster) -> Vec<u64> {
+    cluster.history().revisions.iter().map(|revision| revision.number).collect()
 }
 
-fn scale(fake: &mut Fake, name: &str, replicas: u64) {
-    Arc::make_mut(fake.services.get_mut(name).unwrap()).spec.mode = ServiceMode::Replicated { replicas };
+fn scale(cluster: &mut Cluster, name: &str, replicas: u64) {
+    cluster.change_service(name, |own| own.spec.mode = ServiceMode::Replicated { replicas });
 }
 
 #[test]
 fn an_apply_makes_its_objects_and_a_revision_and_keeps_no_target() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::new();
     let text = file(&["a", "b"], "x:1", "one");
-    assert!(fake.apply(&text).text.ends_with("stack demo: 5 to create\n"));
-    assert_eq!((images(&fake), revisions(&fake)), (vec!["demo_a x:1".to_owned(), "demo_b x:1".to_owned()], vec![1]));
-    assert_eq!(fake.services["demo_a"].spec.task.containers[0].secrets[0].id, fake.secrets()[0].id);
-    assert_eq!(records(&fake), 1, "only its record is left");
-    assert_eq!(fake.apply(&text).text, "stack demo: no changes\n");
-    assert_eq!(revisions(&fake), [1]);
-    fake.now = fake.now.after(Duration::from_secs(24 * 3600));
-    fake.settle();
-    assert_eq!(records(&fake), 0);
+    assert!(cluster.apply(&text).text.ends_with("stack demo: 5 to create\n"));
+    assert_eq!(
+        (images(&cluster), revisions(&cluster)),
+        (vec!["demo_a x:1".to_owned(), "demo_b x:1".to_owned()], vec![1])
+    );
+    assert_eq!(cluster.service("demo_a").spec.task.containers[0].secrets[0].id, cluster.state().secrets()[0].id);
+    assert_eq!(records(&cluster), 1, "only its record is left");
+    assert_eq!(cluster.apply(&text).text, "stack demo: no changes\n");
+    assert_eq!(revisions(&cluster), [1]);
+    cluster.pass(24 * 3600);
+    assert_eq!(records(&cluster), 0);
 }
 
 #[test]
 fn any_leader_continues_after_any_step_and_a_deposed_one_repeats_none() {
-    let mut fake = Fake::default();
-    fake.apply(&file(&["a", "b"], "x:1", "one"));
-    fake.store(&file(&["b", "c"], "x:2", "two"), Stage::Running);
-    while let Some(action) = fake.plan().pop() {
-        fake.execute(action.clone()).unwrap();
-        assert!(action.consumes.is_empty() || fake.execute(action).is_err());
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(&["a", "b"], "x:1", "one"));
+    cluster.store(&file(&["b", "c"], "x:2", "two"), Stage::Running);
+    while let Some(action) = cluster.plan().pop() {
+        cluster.execute(action.clone()).unwrap();
+        assert!(action.consumes.is_empty() || cluster.execute(action).is_err());
     }
-    assert_eq!((images(&fake), revisions(&fake)), (vec!["demo_b x:2".to_owned(), "demo_c x:2".to_owned()], vec![1, 2]));
+    assert_eq!(
+        (images(&cluster), revisions(&cluster)),
+        (vec!["demo_b x:2".to_owned(), "demo_c x:2".to_owned()], vec![1, 2])
+    );
 }
 
 #[test]
 fn what_is_changed_or_removed_by_hand_afterwards_stays_so() {
-    let mut fake = Fake::default();
-    fake.apply(&file(&["a", "b"], "x:1", "one"));
-    scale(&mut fake, "demo_a", 7);
-    fake.services.remove("demo_b");
-    assert_eq!(fake.plan(), []);
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(&["a", "b"], "x:1", "one"));
+    scale(&mut cluster, "demo_a", 7);
+    cluster.remove_service("demo_b");
+    assert_eq!(cluster.plan(), []);
 }
 
 #[test]
 fn a_service_that_another_client_changes_meanwhile_fails_alone() {
-    let mut fake = Fake::default();
-    fake.apply(&file(&["a", "b", "old"], "x:1", "one"));
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(&["a", "b", "old"], "x:1", "one"));
     let text = file(&["a", "b"], "x:2", "one");
-    fake.store(&text, Stage::Running);
-    scale(&mut fake, "demo_a", 7);
-    fake.settle();
-    assert_eq!(images(&fake), ["demo_a x:1", "demo_b x:2", "demo_old x:1"], "nothing is removed after a failure");
+    cluster.store(&text, Stage::Running);
+    scale(&mut cluster, "demo_a", 7);
+    cluster.settle();
+    assert_eq!(images(&cluster), ["demo_a x:1", "demo_b x:2", "demo_old x:1"], "nothing is removed after a failure");
     let failure = "changing the service demo_a: another client has changed it since the plan was made";
-    assert_eq!((fake.last().record.failures, revisions(&fake)), (vec![failure.to_owned()], vec![1]));
-    fake.apply(&text);
-    assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2"]);
-    assert_eq!(fake.services["demo_a"].spec.mode, ServiceMode::Replicated { replicas: 7 });
+    assert_eq!((cluster.last().record.failures, revisions(&cluster)), (vec![failure.to_owned()], vec![1]));
+    cluster.apply(&text);
+    assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
+    assert_eq!(cluster.service("demo_a").spec.mode, ServiceMode::Replicated { replicas: 7 });
 }
 
 #[test]
@@ -91,16 +94,15 @@ fn an_automatic_rollback_is_not_the_change_of_another_client() {
         let file = |tag| {
             format!("services: {{a: {{image: 'x:{tag}', deploy: {{update_config: {{failure_action: {action}}}}}}}}}")
         };
-        let mut fake = Fake::default();
-        fake.apply(&file(1));
-        let first = fake.services["demo_a"].spec.clone();
-        fake.apply(&file(2));
-        let previous = skep_proto::model::service::PreviousSpec { spec: first.clone(), spec_version: 0 };
-        Arc::make_mut(fake.services.get_mut("demo_a").unwrap()).previous = Some(Box::new(previous));
-        fake.store(&file(3), Stage::Running);
-        Arc::make_mut(fake.services.get_mut("demo_a").unwrap()).spec = first;
-        fake.settle();
-        assert_eq!(images(&fake), [image]);
+        let mut cluster = Cluster::new();
+        cluster.apply(&file(1));
+        let first = cluster.service("demo_a").spec.clone();
+        cluster.store(&file(2), Stage::Running);
+        cluster.world.settle_stacks();
+        cluster.store(&file(3), Stage::Running);
+        cluster.change_service("demo_a", |own| own.spec = first);
+        cluster.world.settle_stacks();
+        assert_eq!(images(&cluster), [image]);
     }
 }
 
@@ -111,46 +113,52 @@ fn autoscaling_is_not_the_change_of_another_client() {
             "services: {{a: {{image: 'x:{tag}', x-route: a.test, deploy: {{x-autoscale: {{max: 9, requests: 5}}}}}}}}"
         )
     };
-    let mut fake = Fake::default();
-    fake.apply(&file(1));
-    fake.store(&file(2), Stage::Running);
-    scale(&mut fake, "demo_a", 7);
-    fake.settle();
-    assert_eq!(images(&fake), ["demo_a x:2"]);
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(1));
+    cluster.store(&file(2), Stage::Running);
+    scale(&mut cluster, "demo_a", 7);
+    cluster.settle();
+    assert_eq!(images(&cluster), ["demo_a x:2"]);
 }
 
 #[test]
 fn a_service_that_the_cluster_refuses_fails_alone() {
-    let mut fake = Fake::default();
-    fake.refused = vec!["demo_a"];
-    fake.apply(&file(&["a", "b"], "x:1", "one"));
-    assert_eq!(images(&fake), ["demo_b x:1"]);
-    assert_eq!(fake.last().record.failures, ["creating the service demo_a: no"]);
-    assert!(all_targets(&fake, STACK).is_empty() && revisions(&fake).is_empty());
+    let mut cluster = Cluster::new();
+    cluster.apply_without("demo_a", &file(&["a", "b"], "x:1", "one"));
+    assert_eq!(images(&cluster), ["demo_b x:1"]);
+    let failure = "creating the service demo_a: name conflicts with an existing object: service already exists";
+    assert_eq!(cluster.last().record.failures, [failure]);
+    assert!(all_targets(&*cluster.state(), STACK).is_empty() && revisions(&cluster).is_empty());
 }
 
 #[test]
 fn an_apply_stops_when_its_stack_is_removed() {
-    let mut fake = Fake::default();
-    fake.store(&file(&["a", "b"], "x:1", "one"), Stage::Running);
-    while fake.services.is_empty() {
-        fake.execute(fake.plan().remove(0)).unwrap();
+    let mut cluster = Cluster::new();
+    cluster.store(&file(&["a", "b"], "x:1", "one"), Stage::Running);
+    while cluster.services().is_empty() {
+        cluster.execute(cluster.plan().remove(0)).unwrap();
     }
-    fake.services.clear();
-    fake.settle();
-    assert!(fake.services.is_empty() && revisions(&fake).is_empty());
-    assert_eq!(fake.last().record.failures, ["the service demo_a was removed during the apply, which stopped there"]);
+    cluster.remove_services();
+    cluster.settle();
+    assert!(cluster.services().is_empty() && revisions(&cluster).is_empty());
+    assert_eq!(
+        cluster.last().record.failures,
+        ["the service demo_a was removed during the apply, which stopped there"]
+    );
 }
 
 #[test]
 fn an_apply_that_was_not_stored_completely_changes_nothing() {
-    let mut fake = Fake::default();
-    fake.store(&file(&["a"], "x:1", "one"), Stage::Storing);
-    assert_eq!(fake.plan(), []);
-    fake.now = fake.now.after(Duration::from_secs(60));
-    fake.settle();
-    assert!(!fake.last().is_open() && all_targets(&fake, STACK).is_empty() && fake.networks().is_empty());
-    assert_eq!(fake.last().record.failures, ["the apply was not stored completely; nothing was changed"]);
+    let mut cluster = Cluster::new();
+    cluster.store(&file(&["a"], "x:1", "one"), Stage::Storing);
+    assert_eq!(cluster.plan(), []);
+    cluster.pass(60);
+    assert!(
+        !cluster.last().is_open()
+            && all_targets(&*cluster.state(), STACK).is_empty()
+            && cluster.state().networks().is_empty()
+    );
+    assert_eq!(cluster.last().record.failures, ["the apply was not stored completely; nothing was changed"]);
 }
 
 #[test]
@@ -171,32 +179,34 @@ fn the_targets_of_the_last_release_are_read_and_written_alike() {
 #[test]
 fn documents_that_cannot_be_read_end_their_apply() {
     for prefix in ["applies.skep/", "targets.skep/"] {
-        let mut fake = Fake::default();
-        fake.store(&file(&["a"], "x:1", "one"), Stage::Running);
-        let path = fake.documents(prefix)[0].path.clone();
-        Arc::make_mut(fake.documents.get_mut(&path).unwrap()).content = SecretData("{".into());
-        fake.settle();
-        assert!(fake.last().record.failures[0].contains("cannot be read") && records(&fake) == 1);
+        let mut cluster = Cluster::new();
+        cluster.store(&file(&["a"], "x:1", "one"), Stage::Running);
+        let path = cluster.state().documents(prefix)[0].path.clone();
+        cluster.put(&path, SecretData("{".into()));
+        cluster.settle();
+        assert!(cluster.last().record.failures[0].contains("cannot be read") && records(&cluster) == 1);
     }
 }
 
 #[test]
 fn configs_go_with_the_last_revision_that_needs_them() {
-    let mut fake = Fake::default();
-    (1..=12).for_each(|n| drop(fake.apply(&file(&["a"], "x:1", &n.to_string()))));
-    assert_eq!(revisions(&fake), Vec::from_iter(3..=12));
-    let names: Vec<String> = fake.configs().iter().map(|config| config.spec.annotations.name.clone()).collect();
-    let files: Vec<String> = names.into_iter().filter(|name| !name.contains(".revision.")).collect();
+    let mut cluster = Cluster::new();
+    (1..=12).for_each(|n| drop(cluster.apply(&file(&["a"], "x:1", &n.to_string()))));
+    assert_eq!(revisions(&cluster), Vec::from_iter(3..=12));
+    let files: Vec<String> = configs(&cluster).into_iter().filter(|name| !name.contains(".revision.")).collect();
     assert_eq!(files, (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
-    assert_eq!(records(&fake), 5, "the records of the last applies");
+    assert_eq!(records(&cluster), 5, "the records of the last applies");
 }
 
 #[test]
 fn files_that_were_read_before_the_last_revision_are_refused() {
-    let mut fake = Fake::default();
-    let early = fake.request(&file(&["a"], "x:1", "one"));
-    fake.apply(&file(&["b"], "x:1", "one"));
-    assert!(matches!(decide(&early, Default::default(), &fake, fake.now), Err(StackError::Conflict(_))));
+    let mut cluster = Cluster::new();
+    let early = cluster.request(&file(&["a"], "x:1", "one"));
+    cluster.apply(&file(&["b"], "x:1", "one"));
+    assert!(matches!(
+        decide(&early, Default::default(), &*cluster.state(), cluster.world.now),
+        Err(StackError::Conflict(_))
+    ));
 }
 
 #[test]
@@ -208,54 +218,54 @@ fn specs_that_no_reader_of_files_makes_are_refused() {
         json!({"Name": "demo_a", "TaskTemplate": {"ContainerSpec": {"Image": "x", "Secrets": [1]}}}),
     ];
     for spec in specs {
-        let mut sent = json!(Fake::default().request(&file(&["a"], "x:1", "one")));
+        let mut sent = json!(Cluster::new().request(&file(&["a"], "x:1", "one")));
         sent["wanted"]["services"]["demo_a"] = spec.clone();
         assert!(!serde_json::from_value(sent).is_ok_and(|request| check(&request).is_ok()), "{spec}");
     }
 }
 
-/// The number of documents beside releases.
-fn records(fake: &Fake) -> usize {
-    fake.documents.len() - fake.documents("releases.skep/").len()
+/// The number of records and targets.
+fn records(cluster: &Cluster) -> usize {
+    [Kind::Apply, Kind::Target].iter().map(|kind| cluster.state().documents(&kind.prefix()).len()).sum()
 }
 
-fn configs(fake: &Fake) -> Vec<String> {
-    fake.configs().iter().map(|config| config.spec.annotations.name.clone()).collect()
+fn configs(cluster: &Cluster) -> Vec<String> {
+    let mut all = cluster.state().configs();
+    all.sort_by_key(|config| config.meta.version);
+    all.iter().map(|config| config.spec.annotations.name.clone()).collect()
 }
 
 /// Revisions 1 and 2, and an apply that changes `a`, creates `extra`, and fails at `b`.
-fn half_applied() -> Fake {
-    let mut fake = Fake::default();
-    fake.apply(&file(&["a", "b"], "x:1", "one"));
-    fake.apply(&file(&["a", "b"], "x:2", "one"));
-    fake.refused = vec!["demo_b"];
-    fake.apply(&file(&["a", "b", "extra"], "x:3", "two"));
-    fake.refused.clear();
-    assert_eq!(images(&fake), ["demo_a x:3", "demo_b x:2", "demo_extra x:3"]);
-    fake
+fn half_applied() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(&["a", "b"], "x:1", "one"));
+    cluster.apply(&file(&["a", "b"], "x:2", "one"));
+    cluster.apply_without("demo_b", &file(&["a", "b", "extra"], "x:3", "two"));
+    assert_eq!(images(&cluster), ["demo_a x:3", "demo_b x:2", "demo_extra x:3"]);
+    cluster
 }
 
 #[test]
 fn an_incomplete_apply_is_undone_by_the_earlier_files_and_by_a_rollback() {
-    let ways: [fn(&mut Fake) -> crate::Answer; 3] = [
-        |fake| fake.apply(&file(&["a", "b"], "x:2", "one")),
-        |fake| fake.roll_back(Some(2)),
-        |fake| fake.roll_back(None),
+    let ways: [fn(&mut Cluster) -> crate::Answer; 3] = [
+        |cluster| cluster.apply(&file(&["a", "b"], "x:2", "one")),
+        |cluster| cluster.roll_back(Some(2)),
+        |cluster| cluster.roll_back(None),
     ];
     for undo in ways {
-        let mut fake = half_applied();
-        scale(&mut fake, "demo_a", 7);
-        undo(&mut fake);
-        assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2"]);
-        assert_eq!(fake.services["demo_a"].spec.mode, ServiceMode::Replicated { replicas: 7 }, "changed by hand");
-        assert_eq!(configs(&fake), ["demo_conf", "demo.revision.1.1", "demo.revision.2.1", "demo.revision.3.1"]);
+        let mut cluster = half_applied();
+        scale(&mut cluster, "demo_a", 7);
+        undo(&mut cluster);
+        assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
+        assert_eq!(cluster.service("demo_a").spec.mode, ServiceMode::Replicated { replicas: 7 }, "changed by hand");
+        assert_eq!(configs(&cluster), ["demo_conf", "demo.revision.1.1", "demo.revision.2.1", "demo.revision.3.1"]);
     }
 }
 
 #[test]
 fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
     let (good, bad) = (file(&["a", "b", "old"], "x:1", "one"), file(&["a", "b", "new"], "x:2", "two"));
-    let mut running = Fake::default();
+    let mut running = Cluster::new();
     running.apply(&good);
     running.store(&bad, Stage::Running);
     while let Some(action) = running.plan().pop() {
@@ -263,12 +273,12 @@ fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
             (&good, ["demo_a x:1", "demo_b x:1", "demo_old x:1"]),
             (&bad, ["demo_a x:2", "demo_b x:2", "demo_new x:2"]),
         ] {
-            let mut fake = running.clone();
-            fake.execute(Step::Put(fake.last().end(None)).into()).unwrap();
-            fake.settle();
-            assert_eq!(fake.apply(text).plan.drift, []);
-            assert_eq!(images(&fake), expected);
-            assert_eq!(fake.history().attempt_configs().count(), 0);
+            let mut cluster = running.under_new_leader();
+            cluster.execute(Step::Put(cluster.last().end(None)).into()).unwrap();
+            cluster.settle();
+            assert_eq!(cluster.apply(text).plan.drift, []);
+            assert_eq!(images(&cluster), expected);
+            assert_eq!(cluster.history().attempt_configs().count(), 0);
         }
         running.execute(action).unwrap();
     }
@@ -276,60 +286,59 @@ fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
 
 #[test]
 fn incomplete_applies_add_up_and_displace_no_revision() {
-    let mut fake = half_applied();
-    fake.refused = vec!["demo_a"];
-    (0..12).for_each(|_| drop(fake.apply(&file(&["a", "b"], "x:2", "one"))));
-    assert_eq!((revisions(&fake), fake.history().attempt_configs().count()), (vec![1, 2], 1));
-    fake.refused.clear();
-    fake.roll_back(None);
-    assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2"]);
+    let mut cluster = half_applied();
+    (0..12).for_each(|_| cluster.apply_without("demo_a", &file(&["a", "b"], "x:2", "one")));
+    assert_eq!((revisions(&cluster), cluster.history().attempt_configs().count()), (vec![1, 2], 1));
+    cluster.roll_back(None);
+    assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
 }
 
 #[test]
 fn an_incomplete_apply_is_remembered_while_other_files_are_applied() {
-    let mut fake = half_applied();
-    fake.run(fake.request_of("other.yml", "services: {z: {image: 'z:1'}}"));
-    fake.apply(&file(&["a", "b"], "x:2", "one"));
-    assert_eq!(images(&fake), ["demo_a x:2", "demo_b x:2", "demo_z z:1"]);
-    assert!(fake.history().last().unwrap().wanted.unsettled.is_empty());
+    let mut cluster = half_applied();
+    cluster.run(cluster.request_of("other.yml", "services: {z: {image: 'z:1'}}"));
+    cluster.apply(&file(&["a", "b"], "x:2", "one"));
+    assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2", "demo_z z:1"]);
+    assert!(cluster.history().last().unwrap().wanted.unsettled.is_empty());
 }
 
 #[test]
 fn what_an_incomplete_first_apply_created_belongs_to_its_files() {
-    let mut fake = Fake::default();
-    fake.refused = vec!["demo_a"];
-    fake.apply(&file(&["a", "b"], "x:1", "one"));
-    fake.apply(&file(&["c"], "x:1", "one"));
-    assert_eq!(images(&fake), ["demo_c x:1"]);
+    let mut cluster = Cluster::new();
+    cluster.apply_without("demo_a", &file(&["a", "b"], "x:1", "one"));
+    cluster.apply(&file(&["c"], "x:1", "one"));
+    assert_eq!(images(&cluster), ["demo_c x:1"]);
 }
 
 #[test]
 fn a_name_that_a_revision_refers_to_gets_no_other_content() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::new();
     for content in ["one", "two", "one"] {
-        fake.apply(&file(&["a"], "x:1", content));
+        cluster.apply(&file(&["a"], "x:1", content));
     }
-    let second = fake.configs().into_iter().find(|config| config.spec.annotations.name == "demo_conf-2").unwrap();
-    fake.execute(Step::RemoveConfig(second.id).into()).unwrap();
-    assert!(fake.apply(&file(&["a"], "x:1", "three")).text.starts_with("+ create config demo_conf-3\n"));
-    assert!(fake.roll_back(Some(2)).refusals[0].message.starts_with("the config demo_conf-2 must exist"));
+    let second =
+        cluster.state().configs().into_iter().find(|config| config.spec.annotations.name == "demo_conf-2").unwrap();
+    cluster.execute(Step::RemoveConfig(second.id).into()).unwrap();
+    assert!(cluster.apply(&file(&["a"], "x:1", "three")).text.starts_with("+ create config demo_conf-3\n"));
+    assert!(cluster.roll_back(Some(2)).refusals[0].message.starts_with("the config demo_conf-2 must exist"));
 }
 
 #[test]
 fn a_limited_token_sets_the_labels_that_the_table_allows() {
-    let mut fake = Fake::default();
-    fake.apply("services: {shop: {image: x, x-route: a.test}}");
-    let other = &mut Arc::make_mut(fake.services.get_mut("demo_shop").unwrap()).spec.annotations.labels;
-    other.insert(skep_proto::labels::STACK_LABEL.into(), "other".into());
+    let mut cluster = Cluster::new();
+    cluster.apply("services: {shop: {image: x, x-route: a.test}}");
+    cluster.change_service("demo_shop", |own| {
+        _ = own.spec.annotations.labels.insert(skep_proto::labels::STACK_LABEL.into(), "other".into())
+    });
     let check = |key: &str, value: &str| {
-        let mut request = fake.request("services: {web: {image: x}}");
+        let mut request = cluster.request("services: {web: {image: x}}");
         request
             .wanted
             .services
             .values_mut()
             .for_each(|spec| _ = spec.annotations.labels.insert(key.into(), value.into()));
         let limit = crate::StackLimit::of_token([STACK.to_owned()]);
-        limit.check_request(&request, &fake).map_err(|error| error.to_string())
+        limit.check_request(&request, &*cluster.state()).map_err(|error| error.to_string())
     };
     for (key, value) in [("skep.route.old", "b.test"), ("skep.backup.dump", "x"), ("team", "a")] {
         assert_eq!(check(key, value), Ok(()));

@@ -124,14 +124,15 @@ impl Shortfall {
 mod tests {
     use super::*;
     use crate::decide::{Decision, decide};
-    use crate::fake::Fake;
+    use crate::testing::Cluster;
 
     #[test]
     fn an_omission_warns_a_person_and_stops_a_deployment() {
-        let fake = Fake::default();
+        let cluster = Cluster::new();
         let outcome = |unattended| {
-            let request = Request { unattended, ..fake.request("services: {a: {image: x}}") };
-            let Decision { mut answer, .. } = decide(&request, Default::default(), &fake, fake.now).unwrap();
+            let request = Request { unattended, ..cluster.request("services: {a: {image: x}}") };
+            let Decision { mut answer, .. } =
+                decide(&request, Default::default(), &*cluster.state(), cluster.world.now).unwrap();
             Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
             (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };

@@ -6,7 +6,7 @@ use std::path::Path;
 use skep_manifest::{Disk, Input, Options};
 
 use crate::Request;
-use crate::fake::{Fake, STACK};
+use crate::testing::{Cluster, STACK};
 
 /// A checkout with this `.env`, or without one.
 struct Checkout(Option<&'static str>);
@@ -17,17 +17,17 @@ impl Disk for Checkout {
     }
 }
 
-fn request(fake: &Fake, (name, keys): (&str, &str), env: Option<&'static str>) -> Request {
+fn request(cluster: &Cluster, (name, keys): (&str, &str), env: Option<&'static str>) -> Request {
     let text = format!("services: {{{name}: {{{keys}}}}}");
     let input = Input { name: format!("{name}.yml"), text, directory: "/".into() };
     let options = Options { stack: Some(STACK.into()), ..Options::default() };
     let stack = skep_manifest::read(&[input], &options, &Checkout(env)).unwrap();
-    Request::of(&stack, "test".into(), fake.history().last())
+    Request::of(&stack, "test".into(), cluster.history().last())
 }
 
 /// The losses that stop the apply.
-fn apply(fake: &mut Fake, service: (&str, &str), env: Option<&'static str>) -> Vec<String> {
-    let answer = fake.run(request(fake, service, env));
+fn apply(cluster: &mut Cluster, service: (&str, &str), env: Option<&'static str>) -> Vec<String> {
+    let answer = cluster.run(request(cluster, service, env));
     assert_eq!(answer.accepted.is_some(), answer.plan.losses.is_empty(), "{:?}", answer.refusals);
     answer.plan.losses.into_iter().map(|loss| loss.name).collect()
 }
@@ -47,34 +47,34 @@ const USES: [&str; 9] = [
 #[test]
 fn a_clone_without_its_variables_needs_consent_once_also_after_an_earlier_release() {
     for (keys, is_recorded) in USES.into_iter().flat_map(|keys| [(keys, true), (keys, false)]) {
-        let (mut fake, service) = (Fake::default(), ("a", keys));
-        let mut first = request(&fake, service, Some("V=7000"));
+        let (mut cluster, service) = (Cluster::new(), ("a", keys));
+        let mut first = request(&cluster, service, Some("V=7000"));
         if !is_recorded {
             first.wanted.directives.variables = None;
         }
-        fake.run(first);
-        assert!(apply(&mut fake, service, Some("V=7000")).is_empty(), "{keys}");
-        assert_eq!(fake.history().last_number(), 1);
-        assert_eq!(apply(&mut fake, service, None), ["V"], "{keys} {is_recorded}");
-        fake.run(Request { accepted_losses: ["V".into()].into(), ..request(&fake, service, None) });
-        assert!(apply(&mut fake, service, None).is_empty(), "{keys}");
-        assert!(fake.roll_back(Some(1)).accepted.is_some());
-        assert_eq!(apply(&mut fake, service, None), ["V"], "{keys} {is_recorded}");
+        cluster.run(first);
+        assert!(apply(&mut cluster, service, Some("V=7000")).is_empty(), "{keys}");
+        assert_eq!(cluster.history().last_number(), 1);
+        assert_eq!(apply(&mut cluster, service, None), ["V"], "{keys} {is_recorded}");
+        cluster.run(Request { accepted_losses: ["V".into()].into(), ..request(&cluster, service, None) });
+        assert!(apply(&mut cluster, service, None).is_empty(), "{keys}");
+        assert!(cluster.roll_back(Some(1)).accepted.is_some());
+        assert_eq!(apply(&mut cluster, service, None), ["V"], "{keys} {is_recorded}");
     }
 }
 
 #[test]
 fn an_empty_value_and_a_build_argument_count_and_a_change_of_the_file_does_not() {
-    let (mut fake, built) = (Fake::default(), ("a", "build: {context: ., args: [V]}, user: '${U:-1}'"));
-    apply(&mut fake, built, Some("V=1"));
-    assert_eq!(apply(&mut fake, built, Some("V=")), ["V"]);
-    assert!(apply(&mut fake, ("a", "image: x, user: '${U:-2}'"), None).is_empty());
+    let (mut cluster, built) = (Cluster::new(), ("a", "build: {context: ., args: [V]}, user: '${U:-1}'"));
+    apply(&mut cluster, built, Some("V=1"));
+    assert_eq!(apply(&mut cluster, built, Some("V=")), ["V"]);
+    assert!(apply(&mut cluster, ("a", "image: x, user: '${U:-2}'"), None).is_empty());
 }
 
 #[test]
 fn another_file_of_the_stack_keeps_the_record() {
-    let mut fake = Fake::default();
-    apply(&mut fake, ("a", USES[0]), Some("V=1"));
-    apply(&mut fake, ("b", "image: x"), None);
-    assert_eq!(apply(&mut fake, ("a", USES[0]), None), ["V"]);
+    let mut cluster = Cluster::new();
+    apply(&mut cluster, ("a", USES[0]), Some("V=1"));
+    apply(&mut cluster, ("b", "image: x"), None);
+    assert_eq!(apply(&mut cluster, ("a", USES[0]), None), ["V"]);
 }

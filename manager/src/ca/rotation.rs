@@ -43,11 +43,11 @@ fn finished(state: &State) -> Option<Cluster> {
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
     use skep_proto::model::{ClusterId, NodeId, Timestamp};
 
     use super::*;
     use crate::ca::root;
-    use crate::world::World;
 
     fn rotating(world: &mut World) {
         let mut cluster = (**world.view().cluster().unwrap()).clone();

@@ -81,12 +81,12 @@ mod tests {
     use rustls::client::WebPkiServerVerifier;
     use rustls::client::danger::ServerCertVerifier;
     use rustls_pki_types::{ServerName, UnixTime};
+    use skep_core::world::World;
     use skep_identity::Identity;
     use skep_proto::model::ClusterId;
 
     use super::*;
     use crate::ca::root;
-    use crate::world::World;
 
     const NOW: Timestamp = Timestamp(1_800_000_000_000);
 

@@ -242,12 +242,12 @@ fn node_update(old: &Node, new: &Node) -> Vec<Difference> {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use skep_core::world::World;
     use skep_proto::model::{Config, ConfigId, ConfigSpec, Meta};
 
     use super::super::author::sign;
     use super::*;
     use crate::store::{self, Group, Outcome};
-    use crate::world::World;
 
     fn events_since(world: &World, since: &State) -> Vec<(String, String, BTreeMap<String, String>)> {
         let new = world.view();
@@ -267,7 +267,7 @@ mod tests {
         let node = world.view().nodes().values().next().unwrap().clone();
         let config = Config { id: ConfigId(9), meta: Meta::default(), spec: ConfigSpec::default() };
         world.apply(store::Change::create(&config));
-        let (before, mut watch) = world.store.view_and_watch();
+        let (before, mut watch) = store::tests::publish(&mut world).view_and_watch();
         let mut service = (**before.services().get(service).unwrap()).clone();
         service.spec.task.force_update += 1;
         let config = before.configs().get(config.id).unwrap();

@@ -1,20 +1,15 @@
-//! The routing mesh as a network. Every cluster has one from the start, without a record in the store. As with Docker,
-//! the operator may remove it and create another one with different options.
-
-use std::sync::Arc;
+//! Creates and removes the routing mesh.
 
 use skep_backend::control::ControlError;
-use skep_proto::model::network::INGRESS_VNI;
-use skep_proto::model::{Cluster, Meta, Network, NetworkId, NetworkSpec};
+use skep_core::admission::ingress::{creation, removal};
+use skep_proto::model::{NetworkId, NetworkSpec};
 
-use super::{Control, networks};
-use crate::store::{Change, Group, INGRESS, State};
+use super::Control;
 
 impl Control {
     pub(super) async fn create_ingress(&self, spec: NetworkSpec) -> Result<NetworkId, ControlError> {
-        check(&spec)?;
         let id = NetworkId::random(&mut rand::rng());
-        self.change_latest_together(|state| creation(state, id, &spec)).await?;
+        self.change_latest_together(|state| creation(state, id, &spec).map(Some)).await?;
         Ok(id)
     }
 
@@ -29,74 +24,19 @@ impl Control {
     }
 }
 
-/// The changes that create a routing mesh. One of them concerns the cluster's record, which others change too.
-fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Option<Group>, ControlError> {
-    if let Some(present) = present(state) {
-        return Err(ControlError::FailedPrecondition(format!(
-            "the routing mesh {present} is already present: remove it first (docker network rm {present})"
-        )));
-    }
-    let (vni, subnets) = (Some(INGRESS_VNI), Vec::new());
-    let network = Network { id, meta: Meta::default(), spec: spec.clone(), vni, subnets, pending_delete: false };
-    let cluster = Cluster { ingress_removed: false, ..(**cluster(state)?).clone() };
-    Ok(Some(vec![Change::create(&network), Change::update(&cluster)].into()))
-}
-
-/// The changes that remove the routing mesh; `None` if `reference` does not name it.
-fn removal(state: &State, reference: &str) -> Result<Option<Group>, ControlError> {
-    let named = networks::find(state, reference).ok().filter(|network| network.spec.ingress);
-    let is_default = reference == INGRESS && state.ingress().is_none() && present(state).is_some();
-    if named.is_none() && !is_default {
-        return Ok(None);
-    }
-    let cluster = Cluster { ingress_removed: true, ..(**cluster(state)?).clone() };
-    let network = named.map(|network| Change::delete(&*network));
-    let changes: Vec<Change> = network.into_iter().chain([Change::update(&cluster)]).collect();
-    Ok(Some(changes.into()))
-}
-
-/// Name of the present routing mesh.
-fn present(state: &State) -> Option<String> {
-    match state.ingress() {
-        Some(network) => Some(network.spec.annotations.name.clone()),
-        None => state.cluster().is_some_and(|cluster| !cluster.ingress_removed).then(|| INGRESS.to_owned()),
-    }
-}
-
-fn cluster(state: &State) -> Result<&Arc<Cluster>, ControlError> {
-    state.cluster().ok_or(ControlError::NotInSwarm)
-}
-
-/// Refuses settings that the routing mesh cannot have, so that the operator does not rely on them.
-fn check(spec: &NetworkSpec) -> Result<(), ControlError> {
-    let invalid = |text: &str| Err(ControlError::InvalidArgument(text.into()));
-    if spec.attachable {
-        return invalid("the routing mesh cannot be attachable: containers do not join it");
-    }
-    if spec.internal {
-        return invalid("the routing mesh cannot be internal: it accepts connections from outside");
-    }
-    if !spec.ipam.is_empty() {
-        return invalid(
-            "the routing mesh has no subnet of its own: its links use addresses of the range that \
-            the daemon's --infra-subnet names; omit --subnet, --gateway and --ip-range",
-        );
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
+    use std::sync::{Arc, Mutex};
 
     use async_trait::async_trait;
     use futures_util::FutureExt;
+    use skep_core::admission::ingress::present;
+    use skep_core::world::World;
     use skep_proto::model::Annotations;
 
     use super::super::latest;
     use super::*;
-    use crate::store::{Outcome, Propose, ProposeError};
-    use crate::world::World;
+    use crate::store::{Group, INGRESS, Outcome, Propose, ProposeError, State};
 
     /// A log in which another client's change of the cluster's record precedes each of the first few proposals.
     struct ContendedLog {
@@ -141,9 +81,9 @@ mod tests {
         assert_eq!((present(&state), state.cluster().unwrap().subnet_size), (None, 21));
         let annotations = Annotations { name: "front".into(), ..Annotations::default() };
         let spec = NetworkSpec { annotations, ingress: true, ..NetworkSpec::default() };
-        let make = |id| creation(&log.world.lock().unwrap().view(), NetworkId(id), &spec);
+        let make = |id| creation(&log.world.lock().unwrap().view(), NetworkId(id), &spec).map(Some);
         assert!(make(8).unwrap().is_some());
-        let state = log.commit(|state| creation(state, NetworkId(7), &spec)).await.unwrap();
+        let state = log.commit(|state| creation(state, NetworkId(7), &spec).map(Some)).await.unwrap();
         assert_eq!((present(&state).as_deref(), state.cluster().unwrap().subnet_size), (Some("front"), 18));
         assert!(matches!(make(8), Err(ControlError::FailedPrecondition(text)) if text.contains("front")));
         assert!(removal(&state, INGRESS).unwrap().is_none(), "it has another name now");

@@ -16,6 +16,7 @@ mod floating;
 mod images;
 mod ingress;
 mod latest;
+mod lookup;
 mod networks;
 mod nodes;
 mod points;
@@ -29,10 +30,8 @@ mod state;
 mod state_backups;
 mod steps;
 mod tasks;
-mod trial;
 mod usage;
 mod volumes;
-mod workloads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,8 +44,8 @@ use futures_util::stream::BoxStream;
 use readings::Readings;
 use skep_backend::BoxDuplex;
 use skep_backend::control::{
-    ContainerLocation, ControlError, ControlPlane, ManagerStatus, NodeStatus, ObjectFilter, Reference, Rotations,
-    ServiceStatus, ServiceUpdate, TaskFilter, TaskView,
+    ContainerLocation, ControlError, ControlPlane, Documents, ManagerStatus, NodeStatus, ObjectFilter, Reference,
+    Rotations, ServiceStatus, ServiceUpdate, TaskFilter, TaskView,
 };
 use skep_backend::counters::TaskCounters;
 use skep_backend::events::{ChangeQuery, Event, EventFeed, EventLog};
@@ -54,6 +53,8 @@ use skep_backend::protection::{Protect, Repositories};
 use skep_backend::remote::{EngineStreams, RemoteImages};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::usage::NetworkUsage;
+use skep_core::admission::refusal;
+use skep_core::view::View;
 use skep_io::thread::Workers;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
@@ -66,20 +67,17 @@ use skep_proto::model::{
 use skep_wire::convert::encode;
 use tokio_util::sync::CancellationToken;
 
-use crate::admission::{lookup, refusal};
 use crate::clock::Clocks;
+use crate::leases::Grants;
 use crate::membership::Membership;
 use crate::raft::{Raft, RaftError};
-use crate::store::{Change, Group, Outcome, Propose, Refusal, State, Store};
-use crate::volumes::protection::leases::Grants;
+use crate::store::{Change, Group, Outcome, Propose, ProposeError, Refusal, State, Store};
 
 pub use attachment_service::AttachmentService;
 pub use attachments::{AttachError, AttachRequest, Attachment};
 pub use cluster::{check_settings, new_unlock_key};
 pub use floating::FloatingService;
 pub use images::ImageService;
-pub use refusal::from_proposal;
-pub use state::View;
 pub use volumes::VolumeService;
 
 /// How long a call waits for the other managers.
@@ -369,23 +367,6 @@ impl ControlPlane for Control {
         self.locate_container(reference).await
     }
 
-    fn state(&self) -> Arc<dyn ClusterState> {
-        Arc::new(state::View(self.local_state()))
-    }
-    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
-        Ok(Arc::new(state::View(self.read().await?)))
-    }
-    fn follow(&self) -> Followed {
-        state::follow(&self.parts.store)
-    }
-
-    async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError> {
-        self.put_document(document).await
-    }
-    async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError> {
-        self.remove_document(id, at).await
-    }
-
     fn events(&self) -> EventFeed {
         self.parts.events.feed()
     }
@@ -405,5 +386,36 @@ impl ControlPlane for Control {
 
     async fn open_engine(&self, node: NodeId) -> Result<BoxDuplex, ControlError> {
         self.parts.streams.open(node).await
+    }
+}
+
+#[async_trait]
+impl Documents for Control {
+    fn state(&self) -> Arc<dyn ClusterState> {
+        Arc::new(View(self.local_state()))
+    }
+
+    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
+        Ok(Arc::new(View(self.read().await?)))
+    }
+
+    fn follow(&self) -> Followed {
+        state::follow(&self.parts.store)
+    }
+
+    async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError> {
+        self.put_document(document).await
+    }
+
+    async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError> {
+        self.remove_document(id, at).await
+    }
+}
+
+pub fn from_proposal(error: ProposeError) -> ControlError {
+    match error {
+        ProposeError::NoLeader => ControlError::NoLeader,
+        ProposeError::Refused(reason) => ControlError::FailedPrecondition(reason),
+        ProposeError::Timeout => ControlError::Timeout,
     }
 }

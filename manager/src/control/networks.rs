@@ -2,11 +2,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter};
+use skep_core::admission::networks as admitted;
 use skep_proto::model::{Network, NetworkId, NetworkSpec};
 
 use super::{Control, TIMEOUT, lookup};
-use crate::admission::networks as admitted;
-pub use crate::admission::networks::find;
+pub use skep_core::admission::networks::find;
 
 impl Control {
     pub(super) async fn networks(&self, filter: &ObjectFilter) -> Result<Vec<Arc<Network>>, ControlError> {
@@ -23,7 +23,6 @@ impl Control {
 
     pub(super) async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, ControlError> {
         if spec.ingress {
-            admitted::check(&spec)?;
             return self.create_ingress(spec).await;
         }
         let id = NetworkId::random(&mut rand::rng());
@@ -34,7 +33,7 @@ impl Control {
     }
 
     /// Waits for the allocator, which allocates the subnets a moment later: the client expects to see them.
-    async fn wait_for_subnets(&self, id: NetworkId) -> Result<(), ControlError> {
+    pub(super) async fn wait_for_subnets(&self, id: NetworkId) -> Result<(), ControlError> {
         let (mut state, mut watch) = self.parts.store.view_and_watch();
         let allocated = async {
             loop {

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ManagerStatus, NodeStatus, NodeTls};
+use skep_core::volumes::{choice, moves};
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::{Availability, Node, NodeId, NodeRole, NodeSpec, NodeState, Version};
 
@@ -9,7 +10,6 @@ use super::{Control, reachability, refusal};
 use crate::ca::trust;
 use crate::membership::admission;
 use crate::store::{Change, Group, Refusal, State};
-use crate::volumes::{choice, moves};
 
 impl Control {
     pub(super) async fn nodes(&self) -> Result<Vec<NodeStatus>, ControlError> {

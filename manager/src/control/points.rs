@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use skep_backend::control::ControlError;
 use skep_backend::protection::{PartRestore, PointRun, PointWork, Repositories};
+use skep_core::volumes::protection::{backups, points, targets};
 use skep_proto::model::backup::{BackupHistory, RepositoryAccess};
 use skep_proto::model::protection::Protection;
 use skep_proto::model::stack::points::{REPOSITORY, Summary};
@@ -14,7 +15,6 @@ use super::Control;
 use super::protection::to_control_error;
 use crate::reconcile::Env;
 use crate::store::Change;
-use crate::volumes::protection::{backups, points, targets};
 
 #[async_trait]
 impl PointWork for Control {

@@ -6,6 +6,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_backend::control::ControlError;
 use skep_backend::protection::{LocatedVolumes, PointWork, Protect};
+use skep_core::volumes::moves::request::MoveError;
+use skep_core::volumes::protection::{
+    self, ProtectionError, backups, labels, last_backups, recovery, restored, retirement, targets,
+};
 use skep_identity::recovery::RecoveryPassword;
 use skep_proto::model::Labels;
 use skep_proto::model::backup::{
@@ -21,10 +25,6 @@ use super::volumes::refused;
 use super::{Control, lookup, nodes};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
-use crate::volumes::moves::request::MoveError;
-use crate::volumes::protection::{
-    self, ProtectionError, backups, labels, last_backups, recovery, restored, retirement, targets,
-};
 
 /// The node of a new target may get its order a moment after the target is stored.
 const PROBES: u32 = 4;

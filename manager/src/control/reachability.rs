@@ -46,8 +46,9 @@ fn unreachable_nodes<'a>(node: &Node, all: impl Iterator<Item = &'a Node>) -> Op
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
+
     use super::*;
-    use crate::world::World;
 
     #[test]
     fn nodes_without_a_common_ip_version_are_named() {

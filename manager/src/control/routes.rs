@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use skep_backend::ControlError;
 use skep_backend::gateway::Routes;
+use skep_core::gateway;
 use skep_proto::model::certificate::Renewal;
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
@@ -11,7 +12,7 @@ use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, canary};
 
 use super::{Control, services};
-use crate::gateway;
+use crate::gateway::way_in;
 use crate::store::Change;
 
 /// For the leader's counts. Pages and metrics wait for them.
@@ -29,7 +30,7 @@ impl Routes for Control {
     }
 
     async fn remove_route(&self, address: &str) -> Result<(), ControlError> {
-        self.change_latest(|state| crate::admission::routes::open(address, state).map(Some)).await
+        self.change_latest(|state| skep_core::admission::routes::open(address, state).map(Some)).await
     }
 
     async fn renew_certificates(&self, Renewal { mut hosts, revoke }: Renewal) -> Result<Vec<String>, ControlError> {
@@ -64,8 +65,8 @@ impl Routes for Control {
     async fn adopt_host(&self, host: &str) -> Result<(), ControlError> {
         let host = host.to_ascii_lowercase();
         self.change_latest(|state| {
-            let adopted = gateway::way_in::records::adopt(state, &host).map_err(ControlError::FailedPrecondition)?;
-            Ok(Some(gateway::way_in::put(state, Kind::HostRecords.path("", &host), &adopted)))
+            let adopted = way_in::records::adopt(state, &host).map_err(ControlError::FailedPrecondition)?;
+            Ok(Some(way_in::put(state, Kind::HostRecords.path("", &host), &adopted)))
         })
         .await
     }

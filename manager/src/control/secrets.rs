@@ -2,11 +2,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_backend::control::{ControlError, ObjectFilter};
+use skep_core::admission::secrets as admitted;
+use skep_core::view::without_data;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Config, ConfigId, ConfigSpec, Secret, SecretId, SecretSpec, Version};
 
 use super::{Control, lookup};
-use crate::admission::secrets as admitted;
 use crate::store::{Change, State};
 
 /// Like Docker, allows labels to change, and nothing else.
@@ -101,9 +102,4 @@ impl Control {
         let find = |state: &State| lookup::find(state.configs(), "config", reference, |_| true);
         self.change_latest(|state| Ok(Some(Change::delete(&*find(state)?)))).await
     }
-}
-
-/// The API never returns the content of a secret.
-pub(super) fn without_data(secret: &Secret) -> Secret {
-    Secret { spec: SecretSpec { data: SecretData::default(), ..secret.spec.clone() }, ..secret.clone() }
 }

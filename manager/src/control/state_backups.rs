@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use skep_backend::control::ControlError;
 use skep_backend::protection::Content;
+use skep_core::volumes::protection::{backups, restored, targets};
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{STATE_REPOSITORY, SavedBackup, StateBackupRequest, StateBackups};
 use skep_proto::model::repository::Backup;
@@ -14,7 +15,6 @@ use super::Control;
 use super::protection::to_control_error;
 use crate::reconcile::SWEEP;
 use crate::store::{Change, State};
-use crate::volumes::protection::{backups, restored, targets};
 
 impl Control {
     /// Makes the scheduled backups, until `stop`. For the leader.

@@ -3,13 +3,13 @@ use std::sync::Arc;
 
 use futures_util::stream::{BoxStream, StreamExt};
 use skep_backend::control::{ControlError, TaskFilter, TaskView};
+use skep_core::orchestrator::irreplaceable::why_kept;
+use skep_core::orchestrator::revision;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::{ContainerId, NodeId, ServiceId, Task, TaskId, TaskState};
 
 use super::lookup::{has_labels, starts_with_any};
 use super::{Control, lookup};
-use crate::orchestrator::irreplaceable::why_kept;
-use crate::orchestrator::revision;
 use crate::reconcile::Env;
 use crate::store::{Changes, Reference, State, Store};
 

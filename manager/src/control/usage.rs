@@ -80,13 +80,13 @@ fn host_address(node: &Node) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
     use skep_proto::model::service::{EndpointMode, EndpointSpec};
     use skep_proto::model::task::NetworkAttachmentSpec;
     use skep_proto::model::{ServiceMode, TaskId};
 
     use super::*;
     use crate::store::{Attached, Change};
-    use crate::world::World;
 
     #[test]
     fn usage_lists_services_containers_and_nodes_of_this_network_alone() {

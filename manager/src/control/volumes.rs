@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use skep_backend::control::ControlError;
 use skep_backend::stack_storage::other_owners;
+use skep_core::orchestrator::departure;
+use skep_core::volumes::moves::request::MoveError;
+use skep_core::volumes::protection::last_round;
+use skep_core::volumes::{choice, moves};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
@@ -14,11 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::attachment_service::{caller, status};
 use super::{Control, nodes};
-use crate::orchestrator::departure;
 use crate::store::{Change, Group, State};
-use crate::volumes::moves::request::MoveError;
-use crate::volumes::protection::last_round;
-use crate::volumes::{choice, moves};
 
 /// How long a request waits for a node to report a volume.
 const REPORT: Duration = Duration::from_secs(3);
@@ -98,8 +98,11 @@ impl Volumes for VolumeService {
     }
 
     async fn owners(&self, request: Request<Names>) -> Result<Response<OwnersResponse>, Status> {
-        let owners =
-            other_owners(&super::state::View(self.0.parts.store.view()), &request.get_ref().names, caller(&request)?);
+        let owners = other_owners(
+            &skep_core::view::View(self.0.parts.store.view()),
+            &request.get_ref().names,
+            caller(&request)?,
+        );
         Ok(Response::new(OwnersResponse { nodes: owners.into_iter().collect() }))
     }
 

@@ -42,7 +42,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::autoscale::Reports;
+use skep_core::autoscale::Reports;
+
 use crate::clock::Clocks;
 use futures_util::future::join_all;
 use skep_identity::Identity;
@@ -59,7 +60,6 @@ use tokio_util::task::TaskTracker;
 
 pub use leadership::Leadership;
 pub use serving::NoSession;
-pub(crate) use session::derive::is_in_mesh;
 pub use session::transport::{Inbound, Outbound, Transport, TransportError};
 pub use sharing::facts::Report;
 pub use sharing::links::{Links, Managers};

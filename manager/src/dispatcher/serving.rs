@@ -61,7 +61,7 @@ pub struct Serving {
     /// Tasks whose readiness has changed since the last directory.
     probed: Mutex<Vec<TouchedTask>>,
     probed_changed: Notify,
-    pub(super) reports: Arc<crate::autoscale::Reports>,
+    pub(super) reports: Arc<skep_core::autoscale::Reports>,
 }
 
 /// A node's current session, as the rest of the dispatcher uses it.

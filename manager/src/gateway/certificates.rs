@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use rand::Rng;
 use skep_backend::authority::{Account, Authority, AuthorityError};
+use skep_core::gateway::renewal::{self, LOOKUP, Step};
 use skep_identity::pem;
 use skep_proto::model::certificate::{AcmeAccount, CertificateRecord, PendingOrder};
 use skep_proto::model::document::Stored;
@@ -15,7 +16,6 @@ use skep_proto::model::repository::Confidential;
 use skep_proto::model::{Clock, Document, DocumentId, Meta, Timestamp};
 use tokio::sync::Mutex;
 
-use super::renewal::{self, LOOKUP, Step};
 use crate::ca::web;
 use crate::reconcile::{Reconciler, Round};
 use crate::store::{Change, Group, Kind, Outcome, Propose, State, Store, Touched};
@@ -160,7 +160,7 @@ impl Parts {
         let order = record.order.clone().unwrap_or_default();
         let chain = self.authority.finish(&self.account(settings).await?, host, &order).await?;
         let unusable = |why| AuthorityError::Refused(format!("its answer is unusable: {why}"));
-        super::pem::check_pair(&chain, &order.key.0).map_err(unusable)?;
+        skep_core::gateway::pem::check_pair(&chain, &order.key.0).map_err(unusable)?;
         renewal::issued(record, format!("{chain}\n{}", order.key.0), settings.acme_directory.clone(), (self.clock)());
         record.ask_at = Some((self.clock)());
         tracing::info!(host, "a certificate was issued");
@@ -169,7 +169,9 @@ impl Parts {
 
     async fn revoke(&self, settings: &GatewaySettings, record: &mut CertificateRecord) -> Result<(), AuthorityError> {
         let account = self.account(settings).await?;
-        record.leaked.retain(|chain| super::pem::validity(chain).is_some_and(|(_, end)| (self.clock)() < end));
+        record
+            .leaked
+            .retain(|chain| skep_core::gateway::pem::validity(chain).is_some_and(|(_, end)| (self.clock)() < end));
         while let Some(chain) = record.leaked.last() {
             let outcome = self.authority.revoke(&account, chain).await;
             outcome.map_err(|why| AuthorityError::Refused(format!("the former certificate is not revoked: {why}")))?;
@@ -184,7 +186,7 @@ impl Parts {
         let asked = async { self.authority.window(&self.account(settings).await?, &record.pem.0).await }.await;
         let now = (self.clock)();
         // A window before the certificate's own beginning would have it renewed again and again.
-        let begins = super::pem::validity(&record.pem.0).map_or(now, |(from, _)| from);
+        let begins = skep_core::gateway::pem::validity(&record.pem.0).map_or(now, |(from, _)| from);
         record.ask_at = match asked {
             Ok(None) => None,
             Ok(Some(window)) if window.start < window.end && begins < window.end => {
@@ -201,7 +203,8 @@ impl Parts {
     async fn account<'a>(&self, settings: &'a GatewaySettings) -> Result<Account<'a>, AuthorityError> {
         let (_alone, path) = (self.registering.lock().await, account_path(settings));
         // The store keeps the secret while the settings name it.
-        let dns_secret = settings.dns.as_ref().and_then(|dns| super::dns::secret(dns, &self.store.view()).ok());
+        let dns_secret =
+            settings.dns.as_ref().and_then(|dns| skep_core::gateway::dns::secret(dns, &self.store.view()).ok());
         let dns_secret = Confidential(dns_secret.unwrap_or_default());
         if let Some(stored) = self.store.view().documents().named(&path) {
             let account: AcmeAccount = stored.read().map_err(AuthorityError::Unreadable)?;

@@ -64,11 +64,11 @@ pub fn admit(state: &State, node: &Node, membership: ManagerMembership) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
     use skep_proto::model::NodeId;
 
     use super::*;
     use crate::store::Outcome;
-    use crate::world::World;
 
     fn membership(raft_id: u64) -> ManagerMembership {
         ManagerMembership { raft_id, address: "10.0.0.1:2377".parse().unwrap() }

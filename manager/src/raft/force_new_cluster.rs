@@ -75,11 +75,12 @@ pub async fn write_first(
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
+
     use super::super::disk::memory::Memory;
     use super::super::keys::DataKeys;
     use super::*;
     use crate::store::Replica;
-    use crate::world::World;
 
     const CLUSTER: [u8; 16] = [7; 16];
 

@@ -1,6 +1,5 @@
 //! Runs a reconciler until it is stopped.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use futures_util::{FutureExt, StreamExt};
 use skep_proto::model::{Clock, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use super::{Env, Plan, Planner, SWEEP, Wakes, isolate};
+use super::{Env, Plan, Planner, Queue, SWEEP, Wakes, isolate};
 use crate::store::{Changes, Group, Outcome, Propose, ProposeError, State, Store, Touched};
 
 /// Pause before a key is planned again after its change was refused or not answered.
@@ -49,9 +48,9 @@ pub async fn run<P: Planner>(
 /// Plans every key, then the keys that change, and the keys whose time has come.
 pub async fn drive<R: Reconciler>(mut reconciler: R, store: Arc<Store>, clock: Clock, stop: CancellationToken) {
     let (state, mut watch) = store.view_and_watch();
-    let due = reconciler.keys(&state).into_iter().collect();
+    let mut queue = Queue::default();
+    queue.add(reconciler.keys(&state));
     drop(state);
-    let mut queue = Queue { due, later: BTreeMap::new(), running: BTreeSet::new() };
     let mut rounds = FuturesUnordered::new();
     let mut sweep = tokio::time::interval(SWEEP);
     sweep.reset();
@@ -76,60 +75,15 @@ pub async fn drive<R: Reconciler>(mut reconciler: R, store: Arc<Store>, clock: C
             next = watch.next() => {
                 let Some((view, changes)) = next else { return };
                 match changes {
-                    Changes::All => queue.due.extend(reconciler.keys(&view)),
+                    Changes::All => queue.add(reconciler.keys(&view)),
                     Changes::Some(past) => {
-                        queue.due.extend(past.iter().flat_map(|touched| reconciler.touched(touched, &view)));
+                        queue.add(past.iter().flat_map(|touched| reconciler.touched(touched, &view)));
                     }
                 }
             }
-            keys = wakes.take() => queue.due.extend(keys),
-            _ = sweep.tick() => queue.due.extend(reconciler.keys(&store.view())),
+            keys = wakes.take() => queue.add(keys),
+            _ = sweep.tick() => queue.add(reconciler.keys(&store.view())),
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
-        }
-    }
-}
-
-/// The keys that wait for a round, and those that are in one.
-struct Queue<K> {
-    due: BTreeSet<K>,
-    later: BTreeMap<K, Timestamp>,
-    running: BTreeSet<K>,
-}
-
-impl<K: Ord + Clone> Queue<K> {
-    /// The keys for the next round.
-    fn take(&mut self, limit: usize, now: Timestamp) -> Vec<K> {
-        self.due.extend(self.later.extract_if(.., |_, at| *at <= now).map(|(key, _)| key));
-        let keys: Vec<K> = self.ready().take(limit).cloned().collect();
-        for key in &keys {
-            self.due.remove(key);
-            self.running.insert(key.clone());
-        }
-        keys
-    }
-
-    fn ready(&self) -> impl Iterator<Item = &K> {
-        self.due.iter().filter(|key| !self.running.contains(key))
-    }
-
-    fn finish(&mut self, keys: &[K], again: Vec<(K, Timestamp)>, now: Timestamp) {
-        for key in keys {
-            self.running.remove(key);
-        }
-        for (key, at) in again {
-            if at <= now {
-                self.due.insert(key);
-            } else {
-                self.later.insert(key, at);
-            }
-        }
-    }
-
-    /// The time until the next round can start.
-    fn wait(&self, now: Timestamp) -> Option<Duration> {
-        match self.ready().next() {
-            Some(_) => Some(Duration::ZERO),
-            None => self.later.values().min().map(|at| at.since(now)),
         }
     }
 }

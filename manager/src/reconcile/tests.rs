@@ -3,16 +3,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_core::allocator::Allocator;
+use skep_core::orchestrator::Orchestrator;
+use skep_core::reaper::Reaper;
+use skep_core::scheduler::Scheduler;
+use skep_core::world::World;
 use skep_proto::model::{ServiceMode, TaskState, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use super::{Clock, Planner, run};
-use crate::allocator::Allocator;
-use crate::orchestrator::Orchestrator;
-use crate::reaper::Reaper;
-use crate::scheduler::Scheduler;
 use crate::store::{Change, Group, Outcome, Propose, ProposeError, Store};
-use crate::world::World;
 
 /// Applies proposals at once, or fails them while `is_lost`.
 struct Direct {
@@ -40,8 +40,8 @@ struct Run {
 }
 
 impl Run {
-    fn start(world: World) -> Self {
-        let store = Arc::clone(&world.store);
+    fn start(mut world: World) -> Self {
+        let store = crate::store::tests::publish(&mut world);
         let direct =
             Arc::new(Direct { world: Mutex::new(world), is_lost: AtomicBool::new(false), tried: AtomicUsize::new(0) });
         let (begin, start) = (direct.world.lock().unwrap().now, tokio::time::Instant::now());

@@ -4,7 +4,6 @@
 //! registry for a digest, so each stack has its own round and delays no other.
 
 use std::collections::BTreeMap;
-use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,21 +13,19 @@ use skep_backend::ControlError;
 use skep_backend::control::Resolve;
 use skep_backend::stacks::{Action, Failure, PinImages, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
+use skep_core::stacks::{Executor, settle};
+use skep_core::view::View;
 use skep_io::thread::Workers;
 use skep_proto::model::{Clock, Timestamp, document};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::control::{Control, View};
+use crate::control::Control;
 use crate::reconcile::{Reconciler, Round, drive, isolate};
 use crate::store::{Kind, State, Store, Touched};
 
 /// Longest delay before a stack that keeps changing is planned.
 const MAX_DELAY: Duration = Duration::from_secs(2);
-/// Pause after a plan of which no step succeeded.
-const RETRY: Duration = Duration::from_secs(2);
-/// Consecutive plans in one round. Each may need objects that the previous one created.
-const MAX_PLANS: usize = 8;
 /// Steps at a time. Each waits until a majority has written it to disk, and managers write many at once.
 const MAX_PARALLEL: usize = 32;
 /// Stacks that are planned at a time, each on a thread. A new leader plans them all.
@@ -127,10 +124,8 @@ impl Reconciler for Stacks {
                     Some(at) if at > now && !quiet.is_zero() => vec![(key, at)],
                     _ => {
                         changed.remove(stack);
-                        let stack = stack.clone();
-                        return Box::pin(async move {
-                            shell.settle(&planner, &stack).await.map(|at| (key, at)).into_iter().collect()
-                        });
+                        let mut turn = Turn { shell, planner, stack: stack.clone() };
+                        return Box::pin(async move { Vec::from_iter(settle(&mut turn).await.map(|at| (key, at))) });
                     }
                 }
             }
@@ -171,104 +166,69 @@ struct Shell {
     clock: Clock,
 }
 
-impl Shell {
-    /// Plans and executes while that makes progress. Returns when to plan again without a change.
-    async fn settle(&self, planner: &Arc<dyn StackPlanner>, stack: &str) -> Option<Timestamp> {
-        let mut may_be_outdated = true;
-        for _ in 0..MAX_PLANS {
-            let planned = self.store.view().index();
-            let plan =
-                match self.ask(planner, stack, |planner, state, stack, now| planner.plan(state, stack, now)).await {
-                    Some(plan) if plan.actions.is_empty() => return plan.recheck_at,
-                    Some(plan) => plan,
-                    // The other stacks continue. This one is planned again when it changes.
-                    None => {
-                        let error =
-                            ControlError::FailedPrecondition("it cannot be planned: see the leader's log".into());
-                        self.report(planner, stack, vec![Failure { concerns: None, error }]).await;
-                        return None;
-                    }
-                };
-            // A refusal is reported only when nothing else succeeds: another step may remove its cause.
-            if let Err(failures) = self.execute(plan).await {
-                // Another stack may have taken a port meanwhile, which the next plan does without.
-                if std::mem::take(&mut may_be_outdated) && self.store.view().index() != planned {
-                    continue;
-                }
-                self.report(planner, stack, failures).await;
-                return Some((self.clock)().after(RETRY));
-            }
-        }
-        Some((self.clock)())
+/// One round of one stack.
+struct Turn {
+    shell: Arc<Shell>,
+    planner: Arc<dyn StackPlanner>,
+    stack: String,
+}
+
+impl Executor for Turn {
+    fn index(&self) -> u64 {
+        self.shell.store.view().index()
     }
 
-    async fn report(&self, planner: &Arc<dyn StackPlanner>, stack: &str, failures: Vec<Failure>) {
+    fn now(&self) -> Timestamp {
+        (self.shell.clock)()
+    }
+
+    async fn plan(&mut self) -> Option<StackPlan> {
+        self.ask(|planner, state, stack, now| planner.plan(state, stack, now)).await
+    }
+
+    async fn report(&mut self, failures: Vec<Failure>) -> Vec<Action> {
         for Failure { error, .. } in &failures {
-            tracing::debug!(stack, %error, "a step of a stack was refused");
+            tracing::debug!(stack = self.stack, %error, "a step of a stack was refused");
         }
-        let report =
-            self.ask(planner, stack, move |planner, state, stack, now| planner.report(state, stack, &failures, now));
-        let actions = report.await.unwrap_or_default();
-        // If this is refused, the next attempt reports it again.
-        let _ = self.execute(StackPlan { actions, ..StackPlan::default() }).await;
+        let report = self.ask(move |planner, state, stack, now| planner.report(state, stack, &failures, now));
+        report.await.unwrap_or_default()
     }
 
-    /// Calls a planner on the latest state and on a thread of its own, since large stacks take seconds. `None` if it
+    async fn execute(
+        &mut self,
+        actions: Vec<Action>,
+        resolve: Resolve,
+        author: Option<Arc<str>>,
+    ) -> Vec<Result<(), Failure>> {
+        let running = Vec::from_iter(actions.into_iter().map(|action| self.run(action, resolve, author.clone())));
+        stream::iter(running).buffer_unordered(MAX_PARALLEL).collect().await
+    }
+}
+
+impl Turn {
+    /// Calls the planner on the latest state and on a thread of its own, since large stacks take seconds. `None` if it
     /// panics.
     async fn ask<T: Send + 'static>(
         &self,
-        planner: &Arc<dyn StackPlanner>,
-        stack: &str,
         call: impl FnOnce(&dyn StackPlanner, &Arc<dyn ClusterState>, &str, Timestamp) -> T + Send + 'static,
     ) -> Option<T> {
-        let _thread = self.threads.acquire().await.expect("it is never closed");
-        let state: Arc<dyn ClusterState> = Arc::new(View(self.store.view()));
-        let (planner, name, now) = (Arc::clone(planner), stack.to_owned(), (self.clock)());
-        let answer = self.workers.run(move || call(&*planner, &state, &name, now)).await;
-        answer.map_err(|error| tracing::error!(stack, %error, "a stack cannot be planned")).ok()
-    }
-
-    /// Fails if no step succeeds, with the refusals that another attempt would get too.
-    async fn execute(&self, plan: StackPlan) -> Result<(), Vec<Failure>> {
-        let StackPlan { actions, resolve, author, .. } = plan;
-        let (mut has_progress, mut failures) = (false, Vec::new());
-        let mut actions = actions.into_iter().peekable();
-        while let Some(first) = actions.next() {
-            let mut together = vec![first];
-            while let Some(next) = actions.next_if(|next| are_independent(&together[0].step, &next.step)) {
-                together.push(next);
-            }
-            let running = together.into_iter().map(|action| self.run(action, resolve, author.clone()));
-            let outcomes = stream::iter(running.collect::<Vec<_>>()).buffer_unordered(MAX_PARALLEL);
-            for outcome in outcomes.collect::<Vec<_>>().await {
-                has_progress |= outcome.is_ok();
-                failures.extend(outcome.err().filter(|failure| !is_transient(&failure.error)));
-            }
-        }
-        if has_progress { Ok(()) } else { Err(failures) }
+        let _thread = self.shell.threads.acquire().await.expect("it is never closed");
+        let state: Arc<dyn ClusterState> = Arc::new(View(self.shell.store.view()));
+        let (planner, name, now) = (Arc::clone(&self.planner), self.stack.clone(), self.now());
+        let answer = self.shell.workers.run(move || call(&*planner, &state, &name, now)).await;
+        answer.map_err(|error| tracing::error!(stack = self.stack, %error, "a stack cannot be planned")).ok()
     }
 
     async fn run(&self, mut action: Action, resolve: Resolve, author: Option<Arc<str>>) -> Result<(), Failure> {
+        let Shell { parts, control, .. } = &*self.shell;
         if let Step::CreateService(spec) = &mut action.step {
-            self.parts.images.pin(spec, None, resolve).await;
+            parts.images.pin(spec, None, resolve).await;
         } else if let Step::UpdateService(id, _, spec) = &mut action.step {
-            self.parts.images.pin(spec, Some(*id), resolve).await;
+            parts.images.pin(spec, Some(*id), resolve).await;
         }
         let concerns = Some(std::mem::take(&mut action.concerns));
-        self.control.execute(action, author).await.map_err(|error| Failure { concerns, error })
+        control.execute(action, author).await.map_err(|error| Failure { concerns, error })
     }
-}
-
-/// Whether two neighbouring steps may run at the same time. A network's subnets are checked against those that earlier
-/// ones were given.
-fn are_independent(a: &Step, b: &Step) -> bool {
-    let is_service =
-        |step: &Step| matches!(step, Step::CreateService(_) | Step::UpdateService(..) | Step::RestoreService { .. });
-    (is_service(a) && is_service(b)) || (discriminant(a) == discriminant(b) && !matches!(a, Step::CreateNetwork(_)))
-}
-
-fn is_transient(error: &ControlError) -> bool {
-    matches!(error, ControlError::NoLeader | ControlError::Timeout | ControlError::OutOfSequence)
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 use std::sync::Mutex;
 
 use skep_backend::stacks::Draft;
+use skep_core::world::World;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, ServiceId, ServiceSpec};
 
 use super::*;
 use crate::store::Change;
-use crate::world::World;
 
 /// Wants a document `done/STACK/NAME` for each `wanted/STACK/NAME`, and reports in `failed/STACK/NAME`.
 struct Copies;
@@ -70,7 +70,7 @@ impl PinImages for Copies {
 #[tokio::test]
 async fn a_stack_that_is_slow_refused_or_defective_delays_no_other() {
     let cluster = Arc::new(Cluster(Mutex::new(World::new())));
-    let store = Arc::clone(&cluster.0.lock().unwrap().store);
+    let store = crate::store::tests::publish(&mut cluster.0.lock().unwrap());
     let want = async |path: &str| {
         let draft = Draft::new(None, format!("wanted/{path}"), SecretData::default());
         cluster.execute(Step::Put(draft).into(), None).await.unwrap();

@@ -1,54 +1,18 @@
-//! The replicated state: one value with structural sharing, changed only by entries of the log.
+//! The state of [`skep_core::store`], replicated and published.
 //!
 //! ```text
 //! proposer ──Entry──► raft ──► Replica::apply ──► State (a new version) ──publish──► Store::view / Watch
 //! ```
 //! Readers hold a [`State`]. [`Replica`] is its only writer, driven by Raft. [`Store`] passes new versions from the
-//! writer to the readers. `apply` is deterministic and never fails: a change that is not possible returns a
-//! [`Refusal`].
+//! writer to the readers.
 
-mod addresses;
-mod apply;
-mod attach;
-pub mod claims;
-pub mod codec;
-mod derived;
-mod digest;
-mod document_log;
-mod entry;
-mod node_index;
-mod pods;
 mod propose;
-mod put;
-mod refs;
-mod removed;
 mod replica;
-mod routes;
-mod row;
-mod rows;
-mod snapshot;
-mod spec;
-mod state;
-mod status;
-mod table;
 #[cfg(test)]
-mod tests;
-mod touched;
+pub(crate) mod tests;
 mod view;
 
-pub use derived::{NodeLoad, ServiceCount};
-pub use entry::{
-    Change, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, NodeReason, Outcome,
-    Refusal,
-};
 pub use propose::{Codec, Proposals, Propose, ProposeError};
-pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};
 pub use replica::Replica;
-pub use routes::gateway_conflict;
-pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
-pub use spec::{SharedSpec, host_ports, same_tasks};
-pub use state::State;
-pub use status::{Code, Codes, Explanation};
-pub use table::{Matching, Object, RawId, Table};
-pub use touched::{Changes, Touched, TouchedObject, TouchedTask};
+pub use skep_core::store::*;
 pub use view::{Store, Watch};

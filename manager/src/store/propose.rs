@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use skep_proto::model::NodeId;
 
-use super::entry::{FORMAT, Group, Outcome};
+use super::{FORMAT, Group, Outcome};
 use crate::raft::{self, EntryCodec, Proposer};
 
 /// Commits changes to the replicated log.

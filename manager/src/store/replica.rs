@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::entry::Entry;
+use super::Entry;
+use super::State;
+use super::Touched;
 use super::snapshot;
-use super::state::State;
-use super::touched::Touched;
 use super::view::Store;
 use crate::raft::machine::{Halt, Machine, SnapshotSource};
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
-use super::state::State;
-use super::touched::{Changes, Ring, Touched};
+use super::State;
+use super::{Changes, Ring, Touched};
 
 /// Memory for the changes that are remembered for watchers, in bytes. At 10,000 changes a second, many in one entry, a
 /// watcher may lag by 13 s and still receive only the differences.

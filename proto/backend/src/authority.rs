@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use skep_proto::model::Timestamp;
+pub use skep_proto::model::certificate::AuthorityError;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
-use skep_proto::model::document::Unreadable;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::repository::Confidential;
 
@@ -49,25 +49,4 @@ pub struct Window {
     pub end: Timestamp,
     /// When to ask again.
     pub valid_for: Duration,
-}
-
-/// The texts are for the user.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AuthorityError {
-    #[error("the authority does not answer: {0}")]
-    Unreachable(String),
-    #[error("the authority could not validate the host: {0}")]
-    NotValidated(String),
-    /// With the time to wait.
-    #[error("the authority limits the rate of orders: {0}")]
-    Limited(String, Duration),
-    #[error("the authority no longer knows the cluster's account")]
-    NoAccount,
-    #[error("the authority refuses: {0}")]
-    Refused(String),
-    #[error("no record for DNS-01 was set: {0}")]
-    Dns(String),
-    /// The stored account. The authority was not asked.
-    #[error(transparent)]
-    Unreadable(Unreadable),
 }

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use ipnet::IpNet;
-use skep_proto::model::document::Unreadable;
+pub use skep_cluster::ControlError;
+pub use skep_cluster::admission::ServiceUpdate;
+pub use skep_cluster::stacks::Resolve;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
@@ -158,9 +160,28 @@ pub struct JoinRequest {
 /// Identifies an object by its id, a unique prefix of its id, or its name.
 pub type Reference = str;
 
+/// A manager's state and its documents: all that storing an apply needs.
+#[async_trait]
+pub trait Documents: Send + Sync + 'static {
+    /// The state as this manager has it: it may lack the latest changes that other managers acknowledged.
+    fn state(&self) -> Arc<dyn ClusterState>;
+    /// A state that contains every change acknowledged before this call.
+    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError>;
+    fn follow(&self) -> Followed;
+
+    /// Stores a document: version 0 creates it, any other is the one that the caller read. Returns it as stored.
+    ///
+    /// # Errors
+    /// [`ControlError::NameConflict`] for a path that is taken, [`ControlError::OutOfSequence`],
+    /// [`ControlError::FailedPrecondition`] while a manager runs a release without documents.
+    async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError>;
+    /// Removes a document; version 0 removes any.
+    async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError>;
+}
+
 /// What managers do for clients. An update names the version that the client read.
 #[async_trait]
-pub trait ControlPlane: Send + Sync + 'static {
+pub trait ControlPlane: Documents {
     /// The same for changes that `author` makes: events name them.
     fn by(self: Arc<Self>, author: Arc<str>) -> Arc<dyn ControlPlane>;
 
@@ -275,21 +296,6 @@ pub trait ControlPlane: Send + Sync + 'static {
     /// task has such a container: then only the node that was asked can have it, as a plain container.
     async fn locate_container(&self, reference: &Reference) -> Result<Option<ContainerLocation>, ControlError>;
 
-    /// The state as this manager has it: it may lack the latest changes that other managers acknowledged.
-    fn state(&self) -> Arc<dyn ClusterState>;
-    /// A state that contains every change acknowledged before this call.
-    async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError>;
-    fn follow(&self) -> Followed;
-
-    /// Stores a document: version 0 creates it, any other is the one that the caller read. Returns it as stored.
-    ///
-    /// # Errors
-    /// [`ControlError::NameConflict`] for a path that is taken, [`ControlError::OutOfSequence`],
-    /// [`ControlError::FailedPrecondition`] while a manager runs a release without documents.
-    async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError>;
-    /// Removes a document; version 0 removes any.
-    async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError>;
-
     /// Events of the cluster's objects.
     fn events(&self) -> EventFeed;
     /// What clients have changed in the last 90 days, as far as this manager has seen it.
@@ -361,27 +367,6 @@ pub struct ServiceStatus {
     pub executed_at: Option<Timestamp>,
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub struct ServiceUpdate {
-    /// The version that the client read.
-    pub at: Version,
-    /// The new spec. Without a registry credential, the credential of the current spec is kept.
-    pub spec: ServiceSpec,
-    /// Return to the previous spec and ignore `spec`.
-    pub rollback: bool,
-    /// Keep the registry credential of the previous spec instead of that of the current one.
-    pub auth_from_previous: bool,
-    /// The client knows `privileged` and `devices`, so a spec without them removes them.
-    pub knows_privileges: bool,
-}
-
-impl ServiceUpdate {
-    /// For a caller that has the spec as the model.
-    pub fn new(at: Version, spec: ServiceSpec) -> Self {
-        Self { at, spec, rollback: false, auth_from_previous: false, knows_privileges: true }
-    }
-}
-
 /// A task with what its node reported outside the store.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TaskView {
@@ -442,105 +427,4 @@ pub struct TaskFilter {
     pub desired: BTreeSet<TaskState>,
     /// Only tasks that were created from their service's current spec (`_up-to-date` in the clients' filter).
     pub up_to_date: bool,
-}
-
-/// Which images of a service a request resolves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Resolve {
-    /// Those that the request changes.
-    #[default]
-    Changed,
-    Always,
-    /// The client has done so, or wants each node to resolve them on its own.
-    Never,
-}
-
-/// Why the cluster refuses or fails. Clients show these texts, and match some: those keep Docker's words.
-#[derive(Debug, thiserror::Error)]
-pub enum ControlError {
-    #[error(
-        "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to \
-         swarm and try again."
-    )]
-    NotInSwarm,
-    #[error(
-        "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this \
-         command on a manager node or promote the current node to a manager."
-    )]
-    NotManager,
-    /// This node is a manager, but cannot run as one at present.
-    #[error("this node's manager has stopped: {0}. It keeps trying to start; until then use another manager")]
-    ManagerStopped(String),
-    /// The stored membership cannot be used at present.
-    #[error("this node cannot return to its cluster: {0}. It keeps trying")]
-    CannotResume(String),
-    #[error(
-        "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one."
-    )]
-    AlreadyInSwarm,
-    #[error(
-        "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it."
-    )]
-    Locked,
-    #[error("swarm is not locked")]
-    NotLocked,
-    #[error("swarm could not be unlocked: invalid key provided")]
-    WrongUnlockKey,
-    /// There is no leader, or this manager cannot reach it.
-    #[error(
-        "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
-    )]
-    NoLeader,
-    /// No answer in time; the change may have been committed.
-    #[error(
-        "the managers did not answer in time; the change may still take effect: look before you repeat it. \
-         `skep doctor` names a full disk or a missing manager"
-    )]
-    Timeout,
-    #[error("{kind} {reference} not found")]
-    NotFound {
-        /// `node`, `service`, `task`, `network`, `secret`, `config`.
-        kind: &'static str,
-        /// As the client gave it.
-        reference: String,
-    },
-    /// A prefix matches several objects.
-    #[error("{kind} {reference} is ambiguous ({matches} matches found)")]
-    Ambiguous {
-        /// As in [`Self::NotFound`].
-        kind: &'static str,
-        /// As the client gave it.
-        reference: String,
-        matches: usize,
-    },
-    #[error("{0}")]
-    NameConflict(String),
-    /// The object changed after the client read it.
-    #[error("update out of sequence")]
-    OutOfSequence,
-    #[error("{0}")]
-    InvalidArgument(String),
-    #[error("{0}")]
-    FailedPrecondition(String),
-    /// Not implemented yet.
-    #[error("{0} is not supported by skep yet")]
-    Unsupported(String),
-    /// The managers refused this node.
-    #[error("{0}")]
-    JoinRefused(String),
-    #[error("node {node} cannot be reached: {reason}")]
-    NodeUnreachable { node: NodeId, reason: String },
-    /// An internal failure; the log has the chain of causes.
-    #[error("{context}")]
-    Internal {
-        /// What failed.
-        context: String,
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-}
-
-impl From<Unreadable> for ControlError {
-    fn from(error: Unreadable) -> Self {
-        Self::FailedPrecondition(error.to_string())
-    }
 }

@@ -3,7 +3,6 @@
 //! [`control`] is the cluster, [`state`] a version of all of it, [`engine`] this node's containers, [`build`] its image
 //! builds, [`events`] what happens to them.
 
-pub mod admission;
 pub mod attachments;
 pub mod authority;
 pub mod build;
@@ -11,14 +10,12 @@ pub mod control;
 pub mod counters;
 pub mod engine;
 pub mod events;
-pub mod exposure;
 pub mod gateway;
 pub mod image_transfer;
 pub mod layers;
 pub mod limits;
 pub mod protection;
 pub mod remote;
-pub mod stack_storage;
 pub mod stacks;
 pub mod state;
 pub mod usage;
@@ -26,9 +23,10 @@ pub mod way_in;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub use control::{ControlError, ControlPlane, Swarm};
+pub use control::{ControlError, ControlPlane, Documents, Swarm};
 pub use engine::{Engine, EngineError};
 pub use remote::{RemoteEngines, RemoteError};
+pub use skep_cluster::{admission, exposure, stack_storage};
 
 /// A connection in both directions, each of which can be closed alone.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

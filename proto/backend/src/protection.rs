@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 
 use async_trait::async_trait;
+pub use skep_cluster::protection::{LocatedVolumes, PartRestore, PointRun};
 use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, NewTarget, RepositoryAccess, SavedBackup, StateBackupRequest,
 };
-use skep_proto::model::protection::{Capture, Protection};
-use skep_proto::model::recovery::{Origin, RecoveryRequest};
+use skep_proto::model::protection::Protection;
+use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::{Backup, Catalog, Confidential, Removal, Retention};
-use skep_proto::model::{Labels, NodeId, SecretSpec, Timestamp};
+use skep_proto::model::{Labels, SecretSpec, Timestamp};
 
 use crate::ControlError;
 
@@ -63,44 +64,11 @@ pub trait PointWork: Send + Sync {
     async fn cancel_parts(&self, stack: &str) -> Result<(), ControlError>;
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PointRun {
-    pub stack: String,
-    pub target: String,
-    pub volumes: Vec<String>,
-    /// Paths, each with its node.
-    pub folders: Vec<(String, NodeId)>,
-    /// The names of the records whose data is read while it changes.
-    pub live: Vec<String>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartRestore {
-    pub stack: String,
-    /// Of the record.
-    pub name: String,
-    /// The path of the node; `None` for a volume.
-    pub folder: Option<String>,
-    pub origin: Origin,
-    pub node: NodeId,
-    pub node_is_off: bool,
-    /// From `skep volume set`, for a record that has none.
-    pub settings: Labels,
-}
-
 /// What a manager saves itself.
 pub enum Content {
     /// It never touches the disk.
     Secret(Vec<u8>),
     Folder(PathBuf),
-}
-
-/// Volumes that tasks use together.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LocatedVolumes {
-    pub node: NodeId,
-    pub volumes: Vec<String>,
-    pub capture: Capture,
 }
 
 /// A manager's own access to repositories. The errors are texts for the user.

@@ -1,13 +1,35 @@
 //! The certificate of a host and the state of its order: a document of the store, so that any leader continues it.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Timestamp;
-use super::document::{Kind, Stored};
+use super::document::{Kind, Stored, Unreadable};
 use super::repository::Confidential;
+
+/// Why a call to an ACME authority fails. The texts are for the user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AuthorityError {
+    #[error("the authority does not answer: {0}")]
+    Unreachable(String),
+    #[error("the authority could not validate the host: {0}")]
+    NotValidated(String),
+    /// With the time to wait.
+    #[error("the authority limits the rate of orders: {0}")]
+    Limited(String, Duration),
+    #[error("the authority no longer knows the cluster's account")]
+    NoAccount,
+    #[error("the authority refuses: {0}")]
+    Refused(String),
+    #[error("no record for DNS-01 was set: {0}")]
+    Dns(String),
+    /// The stored account. The authority was not asked.
+    #[error(transparent)]
+    Unreadable(Unreadable),
+}
 
 /// An account at an ACME authority, in the form of the client's library.
 #[derive(Clone, Serialize, Deserialize)]

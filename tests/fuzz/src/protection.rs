@@ -1,7 +1,7 @@
 //! What users write about backups and standbys: labels, a bucket with its keys, and a recovery password.
 
+use skep_core::volumes::protection::{backups, targets};
 use skep_identity::recovery::RecoveryPassword;
-use skep_manager::volumes::protection::{backups, targets};
 use skep_proto::model::Labels;
 use skep_proto::model::protection::{Hooks, Protection};
 use skep_proto::model::repository::Bucket;

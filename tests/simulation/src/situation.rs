@@ -1,7 +1,7 @@
 //! Rare situations that the simulation is meant to reach. A long run fails if one of them never occurred.
 
 use serde::{Deserialize, Serialize};
-use skep_manager::placement::eviction;
+use skep_core::placement::eviction;
 use skep_manager::store::State;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;

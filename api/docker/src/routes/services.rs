@@ -106,7 +106,7 @@ async fn create(
     let resolve = resolution(&query.resolve_image, &headers)?;
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, None, resolve, &headers).await;
-    warnings.extend(skep_backend::gateway::terms(&spec, &*control));
+    warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
     warnings.extend(about_settings(&spec));
     warnings.extend(skep_stack::empty_starts(&spec, None, &*control).await);
     let id = control.create_service(spec.clone()).await?.to_string();
@@ -152,7 +152,7 @@ async fn update(
         is_own_client(&headers) || privileges.is_some_and(|own| own.privileged.is_some() || own.devices.is_some());
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, Some(&id), resolve, &headers).await;
-    warnings.extend(skep_backend::gateway::terms(&spec, &*control));
+    warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
     warnings.extend(about_settings(&spec).filter(|_| !rollback));
     if !rollback && autoscale::has_any(&spec.annotations.labels) {
         let present = control.service(&id).await?.service;

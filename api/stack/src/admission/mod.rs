@@ -1,16 +1,19 @@
-//! Tries a plan on a copy of the manager's state, so that a release that is accepted is not refused halfway. The rules
-//! are the manager's; this module supplies the leader's order.
+//! Tries a plan on a copy of the manager's state, so that a release that is accepted is not refused halfway. The apply
+//! is stored on the copy, and the leader's planner carries it out there.
 
+#[cfg(test)]
+mod extension_tests;
 pub mod hosts;
 mod pod_security;
 mod review;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use skep_backend::ControlError;
 use skep_backend::admission::Trial;
+use skep_backend::stacks::Step as Write;
 use skep_backend::state::ClusterState;
 use skep_plan::{Plan, Refusal, Step};
 use skep_proto::model::extensions::Extensions;
@@ -18,8 +21,12 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::{FileKind, ServiceSpec};
 
 use crate::decide::{Targets, target};
-use crate::record::{Object, Target};
-use crate::{Request, observe, planner, revisions};
+use crate::record::{Apply, Object, Record, Stage, Target};
+use crate::{Applies, Request, observe, revisions};
+
+/// The stack under which the apply is stored on the copy. No real stack can have this name, so an apply that is in
+/// progress is not in its way.
+const TRIAL: &str = "-";
 
 /// Puts the plan's steps in an order that works, and adds refusals and notes to it. Returns warnings.
 pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) -> Vec<String> {
@@ -32,7 +39,7 @@ pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) -> Ve
     let (Some(targets), []) = (targets(plan, request, state), &observe::missing(state, wanted, plan)[..]) else {
         return warnings;
     };
-    match targets.chunk_by(|a, b| a.phase == b.phase).try_for_each(|phase| run(phase, &mut *trial)) {
+    match run(targets, &mut *trial) {
         Ok(()) => warnings.extend(review::add_to(plan, wanted, (state, &*trial.state()))),
         Err(mut refusals) => {
             refusals.retain(|refusal| !plan.refusals.iter().any(|known| known.about == refusal.about));
@@ -78,49 +85,49 @@ fn written(step: &Step) -> Option<&ServiceSpec> {
 }
 
 fn targets(plan: &Plan, request: &Request, state: &dyn ClusterState) -> Option<Vec<Target>> {
-    let mut targets = Targets::default();
+    let (mut targets, mut has_pods) = (Targets::default(), false);
     for (name, object) in plan.steps.iter().map(|step| target(step, request, state)) {
-        targets.push(name, object.ok()?);
+        match object.ok()? {
+            // The planner of the Kubernetes API does not run on the copy. It would create the network of the pods.
+            Object::Namespace(_) => {
+                if let Some(network) = crate::pods::missing_network(state).filter(|_| !has_pods) {
+                    targets.push(&network.annotations.name.clone(), Object::Network(network));
+                }
+                has_pods = true;
+            }
+            object => targets.push(name, object),
+        }
     }
     crate::order::prepare(&mut targets.all, request.wanted.is_return, &BTreeSet::new());
     Some(targets.all)
 }
 
-/// Like the leader, repeats the refused steps of a phase while another one succeeds, which may free what they need.
-fn run(phase: &[Target], trial: &mut dyn Trial) -> Result<(), Vec<Refusal>> {
-    let files = observe::files(&*trial.state()).into_iter();
-    let files = BTreeMap::from_iter(files.map(|file| ((file.kind, file.annotations.name), file.id.0)));
-    let mut left = VecDeque::from_iter(phase);
-    while !left.is_empty() {
-        let (count, mut earlier, mut refused) = (left.len(), BTreeSet::new(), Vec::new());
-        let mut batch = Vec::from_iter(left.drain(..count.min(planner::BATCH)));
-        batch.retain(|&target| {
-            let waits = crate::order::dependencies(target).iter().any(|name| earlier.contains(name));
-            earlier.insert(target.name.clone());
-            if waits {
-                return true;
-            }
-            let outcome = match planner::step(&*trial.state(), target, &files) {
-                Ok(Some(step)) => trial.execute(planner::restoring(step, target.restore).into()),
-                Ok(None) if matches!(target.wanted, Object::Namespace(_)) => {
-                    crate::pods::missing_network(&*trial.state()).map_or(Ok(()), |step| trial.execute(step.into()))
-                }
-                Ok(None) => Ok(()),
-                Err(why) => Err(ControlError::InvalidArgument(why)),
-            };
-            outcome.map_err(|error| refused.push((target, error))).is_err()
-        });
-        batch.into_iter().rev().for_each(|target| left.push_front(target));
-        if left.len() == count {
-            return Err(refused.iter().map(|(target, error)| explain(target, error, &left, trial)).collect());
-        }
+fn run(targets: Vec<Target>, trial: &mut dyn Trial) -> Result<(), Vec<Refusal>> {
+    let record = Record { stage: Stage::Running, targets: targets.len(), ..Record::default() };
+    let stored = |trial: &dyn Trial| Apply::all(&*trial.state(), TRIAL).pop();
+    // Managers that cannot store an apply refuse the real one too, and say why.
+    let is_stored = trial.execute(Write::Put(Apply::create(TRIAL, 1, &record)).into()).is_ok();
+    let (true, Some(apply)) = (is_stored, stored(trial)) else { return Ok(()) };
+    for (position, target) in targets.iter().enumerate() {
+        let stored = trial.execute(Write::Put(apply.target(position, target)).into());
+        stored.map_err(|error| vec![explain(target, &error, &[], trial)])?;
     }
-    Ok(())
+    let failures = trial.settle(&Applies, TRIAL);
+    let documents = if failures.is_empty() { Vec::new() } else { apply.targets(&*trial.state()) };
+    let left = Vec::from_iter(documents.iter().filter_map(|one| Some((one.id, one.read::<Target>().ok()?))));
+    let rivals = left.iter().filter(|(_, target)| target.phase == left[0].1.phase);
+    let rivals = Vec::from_iter(rivals.map(|(_, target)| target.name.as_str()));
+    let mut refusals = Vec::from_iter(left.iter().filter_map(|(id, target)| {
+        Some(explain(target, &failures.iter().find(|failure| failure.concerns(*id))?.error, &rivals, trial))
+    }));
+    let given_up = stored(trial).into_iter().flat_map(|apply| apply.record.failures);
+    refusals.extend(given_up.map(|message| Refusal { about: String::new(), message }));
+    if refusals.is_empty() { Ok(()) } else { Err(refusals) }
 }
 
-/// `left` are the targets of its phase that were not reached.
-fn explain(target: &Target, error: &ControlError, left: &VecDeque<&Target>, trial: &dyn Trial) -> Refusal {
-    let is_left = |name: &String| left.iter().any(|other| other.name == *name);
+/// `left` names the targets of its phase that were not reached.
+fn explain(target: &Target, error: &ControlError, left: &[&str], trial: &dyn Trial) -> Refusal {
+    let is_left = |name: &String| left.contains(&name.as_str());
     let advice = match (&target.wanted, error) {
         (Object::Network(_) | Object::File(..), ControlError::NameConflict(_)) => {
             ", and does not belong to this stack: choose another name, or declare it as external"

@@ -1,70 +1,46 @@
 //! Plans and applies against the manager's real store.
 
 use proptest::prelude::*;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use skep_backend::admission::Trial;
-use skep_backend::stacks::{Draft, StackPlanner, Step};
-use skep_backend::state::ClusterState;
-use skep_backend::state::testing::World;
-use skep_manager::control::View;
-use skep_manager::store::{Change, State};
+use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_plan::checkout::Checkout;
 use skep_plan::{How, Prune};
 use skep_proto::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
-use skep_proto::model::cluster::RootCa;
 use skep_proto::model::feature::{CLUSTER_VERSION, Feature};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Cluster, ClusterId, Node, NodeRole};
+use skep_proto::model::{Node, NodeRole};
 
 use crate::decide::{Decision, decide};
-use crate::record::{Apply, Object, Record, Stage, all_targets};
+use crate::record::{Apply, Object, Stage, all_targets};
 use crate::revisions::History;
-use crate::{Answer, Applies, Request, StackLimit};
+use crate::testing::Cluster;
+use crate::{Answer, Request, StackLimit};
 
-struct Store(Box<dyn Trial>, StdRng);
+struct Store(Cluster);
 
 impl Store {
     fn new() -> Self {
-        Self::with(|_, _| {})
+        Self::with(|_| {}, |_| {})
     }
 
     /// With the worker `a` and the manager `b`.
-    fn with(change: impl FnOnce(&mut Node, &mut Node)) -> Self {
-        let mut world = World::new(&["a", "b"]);
-        let [mut a, mut b] = [("a", NodeRole::Worker), ("b", NodeRole::Manager)].map(|(name, role)| {
-            let node = World::node(&mut world, name);
-            (node.spec.role, node.description.cluster_version, node.manager) = (role, CLUSTER_VERSION, None);
-            node.description.engine_labels.insert(DOCKER_SOCKET_LABEL.into(), "false".into());
-            node.clone()
+    fn with(worker: impl FnOnce(&mut Node), manager: impl FnOnce(&mut Node)) -> Self {
+        let mut world = World::new();
+        let [a, b] = ["a", "b"].map(|name| {
+            world.add_node(name, |node| {
+                node.description.cluster_version = CLUSTER_VERSION;
+                node.description.engine_labels.insert(DOCKER_SOCKET_LABEL.into(), "false".into());
+            })
         });
-        b.manager = Some(ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() });
-        change(&mut a, &mut b);
-        let cluster = Cluster {
-            id: ClusterId(1),
-            meta: Default::default(),
-            spec: Default::default(),
-            root_ca: RootCa { certificates: String::new(), key: String::new() },
-            join_tokens: Default::default(),
-            address_pools: vec!["10.0.0.0/8".parse().unwrap()],
-            subnet_size: 24,
-            data_path_port: 4789,
-            format: 1,
-            unlock: None,
-            rotation: None,
-            ingress_removed: false,
-            backup_targets: Vec::new(),
-            state_backups: None,
-            gateway: None,
-            infra: None,
-        };
-        let state =
-            State::default().after(vec![Change::create(&cluster), Change::create(&a), Change::create(&b)].into());
-        Self(View(state.unwrap().into()).trial().unwrap(), StdRng::seed_from_u64(1))
+        world.update_node(a, worker);
+        world.update_node(b, |node| {
+            node.spec.role = NodeRole::Manager;
+            node.manager = Some(ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() });
+            manager(node);
+        });
+        Self(Cluster::of(world))
     }
 
     /// `None` if the reader of files refuses the text.
@@ -81,33 +57,16 @@ impl Store {
         decide(request, Default::default(), &*self.0.state(), self.0.state().now()).unwrap()
     }
 
-    /// Runs the leader's planner, with the steps of each plan in any order. It must reach every target.
+    /// The leader must reach every target of a plan that a dry run accepts.
     fn run(&mut self, request: Request) -> Answer {
-        let (stack, dry) = (request.wanted.name.clone(), Request { dry_run: true, ..request });
-        let (tried, Decision { answer, targets, .. }) =
-            (self.decide(&dry).answer, self.decide(&Request { dry_run: false, ..dry }));
+        let stack = request.wanted.name.clone();
+        let tried = self.decide(&Request { dry_run: true, ..request.clone() }).answer;
+        let answer = self.0.store_request(request, Stage::Running);
         assert_eq!((&tried.refusals, &tried.text), (&answer.refusals, &answer.text));
-        if targets.is_empty() {
-            return answer;
-        }
-        let record = Record { stage: Stage::Running, targets: targets.len(), ..Record::default() };
-        self.put(Apply::create(&stack, self.0.state().index(), &record));
-        let apply = Apply::all(&*self.0.state(), &stack).pop().unwrap();
-        targets.iter().enumerate().for_each(|(position, target)| self.put(apply.target(position, target)));
-        loop {
-            let mut actions = Applies.plan(&self.0.state(), &stack, self.0.state().now()).actions;
-            actions.shuffle(&mut self.1);
-            let outcomes = Vec::from_iter(actions.into_iter().map(|action| self.0.execute(action)));
-            if outcomes.iter().all(Result::is_err) {
-                assert!(all_targets(&*self.0.state(), &stack).is_empty(), "{}{outcomes:?}", answer.text);
-                assert_eq!(Apply::all(&*self.0.state(), &stack).pop().unwrap().record.failures, [""; 0]);
-                return answer;
-            }
-        }
-    }
-
-    fn put(&mut self, draft: Draft) {
-        self.0.execute(Step::Put(draft).into()).unwrap();
+        self.0.world.settle();
+        assert!(all_targets(&*self.0.state(), &stack).is_empty(), "{}", answer.text);
+        assert!(Apply::all(&*self.0.state(), &stack).iter().all(|apply| apply.record.failures.is_empty()));
+        answer
     }
 
     /// Returns the plan.
@@ -247,7 +206,7 @@ fn pod_security_judges_what_an_apply_adds() {
     let mut store = Store::new();
     store.apply("demo", &file(&[("a", "cap_add: [NET_ADMIN]")]));
     let labelled = r#"{"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}"#;
-    store.put(Draft::new(None, "namespaces//demo".into(), SecretData(labelled.into())));
+    store.0.put("namespaces//demo", SecretData(labelled.into()));
     store.apply("demo", &file(&[("a", "cap_add: [NET_ADMIN], command: other")]));
     store.refuses(&file(&[("a", "network_mode: host")]), "host namespaces");
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: a, image: x}]}}";
@@ -265,10 +224,10 @@ fn one_command_allows_all_that_a_stack_needs() {
     };
     let (refusals, command) = (answer(Store::new()).refusals, "`skep node policy b --allow privileged,device,socket`");
     assert!(refusals.len() == 2 && refusals.iter().all(|one| one.message.ends_with(command)), "{refusals:?}");
-    let allowed = answer(Store::with(|a, b| {
-        a.description.engine_labels.clear();
-        b.spec.annotations.labels.insert(ALLOW_LABEL.into(), "privileged,device".into());
-    }));
+    let allowed = answer(Store::with(
+        |a| a.description.engine_labels.clear(),
+        |b| _ = b.spec.annotations.labels.insert(ALLOW_LABEL.into(), "privileged,device".into()),
+    ));
     assert_eq!(allowed.refusals, []);
     assert!(allowed.text.contains("the socket of a worker such as a"), "{}", allowed.text);
 }
@@ -276,7 +235,7 @@ fn one_command_allows_all_that_a_stack_needs() {
 #[test]
 fn removals_are_marked_only_while_an_earlier_leader_may_execute_them() {
     for (version, is_marked) in [(Feature::Stacks.version() - 1, true), (CLUSTER_VERSION, false)] {
-        let mut store = Store::with(|_, b| b.description.cluster_version = version);
+        let mut store = Store::with(|_| {}, |b| b.description.cluster_version = version);
         store.apply("demo", &file(&[("a", "cpu_shares: 512, ports: ['127.0.0.1:1:1']")]));
         let request = store.request("demo", &file(&[("a", "ports: ['1:1']")])).unwrap();
         let has_marks = |wanted| matches!(wanted, Object::Service { spec, .. } if spec.0.compose_feature().is_some());

@@ -8,7 +8,7 @@ use skep_proto::model::NodeId;
 use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, SentPart, Tracking, VolumeAnswer};
 
 use super::*;
-use crate::fake::{Fake, STACK};
+use crate::testing::{Cluster, STACK};
 
 /// A cluster with one volume, and a client.
 struct World {
@@ -279,12 +279,12 @@ async fn a_node_binds_its_original_until_another_checkout_changes_the_content() 
 
 #[test]
 fn a_limited_token_names_neither_the_files_of_other_stacks_nor_paths_of_nodes() {
-    let fake = Fake::default();
+    let cluster = Cluster::new();
     let check = |files: SentFiles| {
-        let mut request = fake.request("services: {web: {image: x, volumes: [/m]}}");
+        let mut request = cluster.request("services: {web: {image: x, volumes: [/m]}}");
         request.wanted.services.values_mut().for_each(|spec| layout::set(spec, "/m", &files));
         let limit = crate::StackLimit::of_token([STACK.to_owned()]);
-        limit.check_request(&request, &fake).map_err(|error| error.to_string())
+        limit.check_request(&request, &*cluster.state()).map_err(|error| error.to_string())
     };
     let of = |stack: &str| {
         let image = format!("{}@{}", repository(stack), Digest::of(b""));

@@ -133,16 +133,18 @@ fn is_fixed(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::{Fake, STACK};
+    use crate::testing::{Cluster, STACK};
     use crate::{Request, StackLimit};
 
     /// The missing rights, or the refusal.
     fn lacks(keys: &str, approved: &str) -> String {
-        let fake = Fake::default();
+        let cluster = Cluster::new();
         let unattended = Some(Unattended { unbuilt: ["demo-a".into(), "myapp:1".into()].into(), rights: [].into() });
-        let request = Request { unattended, ..fake.request(&format!("services: {{a: {{image: x, {keys}}}}}")) };
+        let request = Request { unattended, ..cluster.request(&format!("services: {{a: {{image: x, {keys}}}}}")) };
         let approved = Some(approved.split_whitespace().map(|right| right.parse().unwrap()).collect());
-        match (StackLimit { approved, ..StackLimit::of_repository(STACK, &fake) }).check_request(&request, &fake) {
+        match (StackLimit { approved, ..StackLimit::of_repository(STACK, &*cluster.state()) })
+            .check_request(&request, &*cluster.state())
+        {
             Err(StackError::NeedsRights(rights)) => Vec::from_iter(rights.into_iter().map(String::from)).join(" "),
             other => other.err().map(|error| error.to_string()).unwrap_or_default(),
         }

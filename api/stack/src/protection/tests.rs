@@ -1,5 +1,4 @@
-use skep_backend::state::ClusterState;
-use skep_proto::model::document::{Document, Kind, Stored};
+use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::route::{self, closed::ClosedRoute};
 use skep_proto::model::stack::StackChange;
 use skep_proto::model::stack::points::{Points, Restore, Work};
@@ -7,7 +6,7 @@ use skep_proto::model::stack::policy::Policy;
 
 use super::copy;
 use super::point::{Part, Point};
-use crate::fake::Fake;
+use crate::testing::Cluster;
 
 const SHOP: &str = "
 services:
@@ -23,20 +22,20 @@ volumes: {rows: {labels: {skep.backup: '@daily'}}}
 configs: {conf: {content: one}}
 ";
 
-fn point(fake: &Fake) -> Point {
-    Point::decode(&Point::of(fake, "demo", |_| None).unwrap().encode()).unwrap()
+fn point(cluster: &Cluster) -> Point {
+    Point::decode(&Point::of(&*cluster.state(), "demo", |_| None).unwrap().encode()).unwrap()
 }
 
-fn policy(fake: &Fake) -> Option<(bool, u64)> {
-    fake.policy("demo").unwrap().map(|policy| (policy.is_on, policy.protection().interval.as_secs()))
+fn policy(cluster: &Cluster) -> Option<(bool, u64)> {
+    cluster.state().policy("demo").unwrap().map(|policy| (policy.is_on, policy.protection().interval.as_secs()))
 }
 
 #[test]
 fn a_point_has_the_content_of_the_version_that_ran() {
-    let mut fake = Fake::default();
-    fake.apply(SHOP);
-    fake.apply(&SHOP.replace("content: one", "content: two"));
-    let point = point(&fake);
+    let mut cluster = Cluster::new();
+    cluster.apply(SHOP);
+    cluster.apply(&SHOP.replace("content: one", "content: two"));
+    let point = point(&cluster);
     assert_eq!((point.revision, &point.contents[0].data.0[..]), (2, &b"two"[..]));
     assert_eq!(Vec::from_iter(point.wanted.references().map(|(_, name)| name)), ["demo_conf"]);
     assert!(Point::decode(br#"{"format":2}"#).is_err_and(|error| error.to_string().contains("upgrade skep")));
@@ -44,9 +43,9 @@ fn a_point_has_the_content_of_the_version_that_ran() {
 
 #[test]
 fn a_copy_takes_no_route_port_schedule_or_storage_of_the_original() {
-    let mut fake = Fake::default();
-    fake.apply(SHOP);
-    let mut point = point(&fake);
+    let mut cluster = Cluster::new();
+    cluster.apply(SHOP);
+    let mut point = point(&cluster);
     point.parts = vec![Part { folder: Some("/srv/media".into()), ..Part::default() }];
     assert_eq!(copy::rename(&mut point, "test").unwrap(), ["the copy has an empty volume in place of /srv/other"]);
     let [db, web, mail] = ["test_db", "test_web", "test_mail"].map(|name| &point.wanted.services[name]);
@@ -65,10 +64,10 @@ fn a_copy_takes_no_route_port_schedule_or_storage_of_the_original() {
 
 #[test]
 fn only_a_changed_key_in_the_file_changes_the_policy() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::new();
     let mut apply = |key: &str| {
-        fake.apply(&format!("services: {{a: {{image: 'x:1'}}}}\n{key}"));
-        policy(&fake)
+        cluster.apply(&format!("services: {{a: {{image: 'x:1'}}}}\n{key}"));
+        policy(&cluster)
     };
     assert_eq!(apply("x-protect: {security_opt: [no-new-privileges]}"), None);
     assert_eq!(apply("x-protect: true"), Some((true, 10)));
@@ -80,11 +79,11 @@ fn only_a_changed_key_in_the_file_changes_the_policy() {
 #[test]
 fn a_guard_that_is_newer_than_the_point_stays_also_under_another_name() {
     for service in ["  web:", "  site:"] {
-        let mut fake = Fake::default();
-        fake.apply(SHOP);
-        let mut point = point(&fake);
-        fake.apply(&SHOP.replace("port: 80}", "port: 80, allow: 192.0.2.0/24}").replace("  web:", service));
-        let present = super::guards::present(&point, &fake).unwrap();
+        let mut cluster = Cluster::new();
+        cluster.apply(SHOP);
+        let mut point = point(&cluster);
+        cluster.apply(&SHOP.replace("port: 80}", "port: 80, allow: 192.0.2.0/24}").replace("  web:", service));
+        let present = super::guards::present(&point, &*cluster.state()).unwrap();
         assert_eq!(super::guards::keep(&mut point, &present).len(), 1);
         assert_eq!(
             point.request("").wanted.services["demo_web"].annotations.labels["skep.route.allow"],
@@ -97,15 +96,14 @@ fn a_guard_that_is_newer_than_the_point_stays_also_under_another_name() {
 fn a_closed_path_returns_only_with_a_guard() {
     for (guard, served) in [("", 0), (", allow: 192.0.2.0/24", 1)] {
         let routes = |point: &Point| route::of(&point.wanted.services["demo_web"].annotations.labels);
-        let mut fake = Fake::default();
-        fake.apply(&SHOP.replace("port: 80}", &format!("port: 80{guard}}}")));
-        let mut point = point(&fake);
+        let mut cluster = Cluster::new();
+        cluster.apply(&SHOP.replace("port: 80}", &format!("port: 80{guard}}}")));
+        let mut point = point(&cluster);
         let closed =
             ClosedRoute { address: routes(&point).remove(0).into(), service: "demo_web".into(), stack: "demo".into() };
-        let (path, any) = (Kind::ClosedRoute.path("", "one"), fake.documents.pop_first().unwrap().1);
-        fake.documents.insert(path.clone(), Document { path, content: closed.content(), ..(*any).clone() }.into());
-        fake.services.clear();
-        let present = super::guards::present(&point, &fake).unwrap();
+        cluster.put(&Kind::ClosedRoute.path("", "one"), closed.content());
+        cluster.remove_services();
+        let present = super::guards::present(&point, &*cluster.state()).unwrap();
         super::guards::keep(&mut point, &present);
         assert_eq!(routes(&point).len(), served);
     }
@@ -113,24 +111,24 @@ fn a_closed_path_returns_only_with_a_guard() {
 
 #[test]
 fn a_limited_client_can_turn_protection_on_but_not_change_it() {
-    let (mut fake, change) = (Fake::default(), StackChange { protection: Some(Policy::default()), storage: None });
-    assert_eq!(super::check_limited(&fake, "demo", &change, false), Ok(()));
-    fake.apply(&format!("{SHOP}x-protect: true"));
+    let (mut cluster, change) = (Cluster::new(), StackChange { protection: Some(Policy::default()), storage: None });
+    assert_eq!(super::check_limited(&*cluster.state(), "demo", &change, false), Ok(()));
+    cluster.apply(&format!("{SHOP}x-protect: true"));
     assert_eq!(
-        [false, true].map(|is_repository| super::check_limited(&fake, "demo", &change, is_repository).is_ok()),
+        [false, true]
+            .map(|is_repository| super::check_limited(&*cluster.state(), "demo", &change, is_repository).is_ok()),
         [false, true]
     );
 }
 
 #[test]
 fn a_plan_names_the_failed_restore_that_has_removed_the_services() {
-    let (mut fake, mut points) = (Fake::default(), Points::default());
-    fake.apply(SHOP);
+    let (mut cluster, mut points) = (Cluster::new(), Points::default());
+    cluster.apply(SHOP);
     points.begin(Work::Restore(Restore::default()));
     points.job.as_mut().unwrap().error = Some("no space".into());
-    let (path, any) = (Points::path("demo"), fake.documents.pop_first().unwrap().1);
-    fake.documents.insert(path.clone(), Document { path, content: points.content(), ..(*any).clone() }.into());
-    assert_eq!(super::failed_restore("demo", &fake), None);
-    fake.services.clear();
-    assert!(super::failed_restore("demo", &fake).unwrap().contains("no space"));
+    cluster.put(&Points::path("demo"), points.content());
+    assert_eq!(super::failed_restore("demo", &*cluster.state()), None);
+    cluster.remove_services();
+    assert!(super::failed_restore("demo", &*cluster.state()).unwrap().contains("no space"));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::state::ClusterState;
-use skep_operations::Backend;
+use skep_operations::Surveys;
 use skep_operations::listeners::{dead_routes, listening};
 use skep_plan::{Refusal, Wanted};
 use skep_proto::model::feature::Feature;
@@ -22,7 +22,7 @@ const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
-pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Takeover, targets: &mut [Target]) {
+pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, targets: &mut [Target]) {
     if !state.managers_support(Feature::Stacks) {
         return;
     }
@@ -47,8 +47,8 @@ pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Take
     let changed_owners = updates.iter().filter(|(_, spec)| owners.contains(spec.annotations.name.as_str()));
     let next_owners =
         BTreeMap::from_iter(changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())));
-    let open = listening(backend, state, before).await;
-    let of_compose = takeover.listening(backend).await;
+    let open = listening(surveys, state, before).await;
+    let of_compose = takeover.listening(surveys).await;
     for (before, spec) in updates {
         let mut ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
         let accepted = |port: &&PortConfig| {
@@ -74,14 +74,14 @@ pub async fn record(backend: &Backend, state: &dyn ClusterState, takeover: &Take
 
 /// The routes and published ports that work, and would lead to a port on which the present tasks do not listen. Each is a
 /// refusal if the plan keeps those tasks.
-pub async fn misdirected(backend: &Backend, state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
+pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
     let all = wanted.services.iter().filter_map(|(name, spec)| Some((state.service_named(name)?, spec)));
     let moved = Vec::from_iter(all.filter(|(old, new)| {
         old.spec.ports().any(|port| new.ports().any(|own| own.overlaps(port) && own.target != port.target))
             || !rerouted(&old.spec, new).is_empty()
     }));
     let before = Vec::from_iter(moved.iter().map(|(old, _)| old.id));
-    let open = listening(backend, state, before).await;
+    let open = listening(surveys, state, before).await;
     let refusal = |(old, new): (Arc<Service>, &ServiceSpec)| {
         let (name, open) = (&new.annotations.name, open.get(&old.id)?);
         let routed = rerouted(&old.spec, new).into_iter().filter(|(from, _)| open.contains(from)).map(|(_, to)| to);
@@ -95,10 +95,10 @@ pub async fn misdirected(backend: &Backend, state: &dyn ClusterState, wanted: &W
 }
 
 /// Notes the routes that lead to a closed port. A release succeeds with one if it keeps the tasks, or they are healthy.
-pub async fn note_dead_routes(backend: &Backend, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
+pub async fn note_dead_routes(surveys: &dyn Surveys, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
     let ready = services.iter().filter(|status| status.is_ready());
     let ready = Vec::from_iter(ready.filter_map(|status| state.service_named(&status.name)));
-    let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(backend, state, ready)).await.unwrap_or_default();
+    let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(surveys, state, ready)).await.unwrap_or_default();
     for status in services {
         if let Some(route) = dead.get(&status.name) {
             status.trouble = format!("but the route {route}: end the route with {}", route.corrections());

@@ -7,12 +7,12 @@ use futures_util::{StreamExt, stream};
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_io::thread::Workers;
-use skep_operations::Backend;
+use skep_operations::Surveys;
 use skep_plan::checkout::FileIdentity;
 use skep_plan::{Field, Prune, Refusal, Step, plan};
-use skep_proto::model::NodeState;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::survey::SurveyQuery;
+use skep_proto::model::{NodeId, NodeState};
 
 use super::{Facts, Resolved, backups, overlap, resolve};
 use crate::decide::Remarks;
@@ -27,7 +27,9 @@ const PARALLEL: usize = 8;
 pub struct Resolver<'a> {
     pub state: Arc<dyn ClusterState>,
     /// `None` where there is no engine.
-    pub backend: Option<&'a Backend>,
+    pub surveys: Option<&'a dyn Surveys>,
+    /// The node that has received the request.
+    pub node: Option<NodeId>,
     pub limit: Option<&'a StackLimit>,
     pub workers: Workers,
 }
@@ -46,13 +48,13 @@ impl Resolver<'_> {
         self.restrict(&request, &mut result)?;
         let mut asked = SurveyQuery::default();
         // The containers that the first survey finds may have further paths.
-        while let Some(backend) = self.backend
+        while let Some(nodes) = self.surveys
             && result.query != asked
             && (asked == SurveyQuery::default() || !result.query.paths.is_subset(&asked.paths))
         {
             asked = SurveyQuery { paths: &asked.paths | &result.query.paths, ..result.query };
             let ready = self.state.nodes().into_iter().filter(|node| node.state == NodeState::Ready);
-            facts.surveys = backend.survey(ready.map(|node| node.id).collect(), &asked).await;
+            facts.surveys = nodes.survey(ready.map(|node| node.id).collect(), &asked).await;
             result = self.resolve(&request, &facts).await?;
             self.restrict(&request, &mut result)?;
         }
@@ -89,7 +91,7 @@ impl Resolver<'_> {
                 ),
             }));
         }
-        if self.backend.is_some() && !unread.is_empty() && !request.dry_run {
+        if self.surveys.is_some() && !unread.is_empty() && !request.dry_run {
             remarks.warnings.push(format!(
                 "the image of {} cannot be found: check its name and tag, or add --with-registry-auth; if it runs \
                  anyway, a new VOLUME that the file does not name starts empty with each task",
@@ -138,12 +140,12 @@ impl Resolver<'_> {
 
     /// Sets the checkout's node if this one sees the client's directory.
     async fn find_checkout(&self, request: &mut Request) {
-        let (Some(backend), Some(checkout), None) = (self.backend, &mut request.wanted.checkout, self.limit) else {
+        let (Some(nodes), Some(checkout), None) = (self.surveys, &mut request.wanted.checkout, self.limit) else {
             return;
         };
-        let (Some(identity), Some(node)) = (&checkout.identity, backend.node()) else { return };
+        let (Some(identity), Some(node)) = (&checkout.identity, self.node) else { return };
         let query = SurveyQuery { paths: [checkout.directory.clone()].into(), ..SurveyQuery::default() };
-        let surveys = backend.survey(vec![node], &query).await;
+        let surveys = nodes.survey(vec![node], &query).await;
         let found = surveys.get(&node).and_then(|survey| survey.paths.get(&checkout.directory));
         let is_same = found.is_some_and(|found| FileIdentity { device: found.device, inode: found.inode } == *identity);
         checkout.node = is_same.then_some(node);
@@ -156,10 +158,10 @@ impl Resolver<'_> {
         images: BTreeMap<String, String>,
     ) -> BTreeMap<String, Option<Vec<String>>> {
         let mut found = BTreeMap::new();
-        if let Some(backend) = self.backend {
+        if let Some(nodes) = self.surveys {
             let search = |(image, service): (String, String)| {
                 let auth = crate::credentials::for_image(request, &service, &image, &*self.state);
-                async move { backend.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
+                async move { nodes.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
             };
             let mut distinct = BTreeMap::from_iter(images.clone().into_iter().map(|(service, image)| (image, service)));
             distinct.retain(|image, _| !request.is_unbuilt(image));

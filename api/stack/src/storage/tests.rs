@@ -3,26 +3,29 @@ mod moving_in;
 
 use std::collections::BTreeMap;
 
-use skep_backend::state::testing::World;
+use skep_core::store::{Change, Group, Reference};
+use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_plan::checkout::{ImportSource, PathKind};
 use skep_plan::{How, Prune};
-use skep_proto::model::feature::Feature;
+use skep_proto::model::document::Kind;
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::mount_source::MountSource;
+use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::stack::storage::Origin;
 use skep_proto::model::survey::{FoundContainer, FoundPath, FoundVolume};
-use skep_proto::model::{NodeId, ServiceSpec, TaskState};
+use skep_proto::model::{Node, NodeId, ServiceSpec, TaskId, TaskState};
 
 use super::{Facts, resolve};
 use crate::Request;
-use crate::fake::{Fake, STACK};
+use crate::testing::{Cluster, STACK};
 
 const NODES: [&str; 3] = ["m1", "w1", "w2"];
 
 /// A cluster, and a client with a checkout.
 struct Site {
-    fake: Fake,
+    cluster: Cluster,
     facts: Facts,
     directory: &'static str,
     /// The node that sees the directory.
@@ -43,17 +46,23 @@ fn id(node: &str) -> NodeId {
 
 impl Site {
     fn new() -> Self {
-        let mut fake = Fake::default();
-        let mut world = World::new(&NODES);
-        for name in NODES {
-            World::node(&mut world, name).description.cluster_version = Feature::Stacks.version();
+        let mut world = World::new();
+        // The tests place the tasks themselves.
+        (world.paused, world.agents_run) = (vec!["orchestrator", "scheduler", "volumes"], false);
+        // Of equal nodes, new data goes to the one that has joined first.
+        for name in NODES.into_iter().rev() {
+            world.add_node(name, |node| {
+                (node.id, node.description.cluster_version) = (id(name), CLUSTER_VERSION);
+                let membership = ManagerMembership { raft_id: 1, address: ([192, 0, 2, 1], 2377).into() };
+                node.manager = (name == NODES[0]).then_some(membership);
+            });
         }
-        fake.nodes = world.nodes;
+        let cluster = Cluster::of(world);
         let surveys = NODES.iter().map(|node| (id(node), Default::default())).collect();
         let facts = Facts { surveys, ..Facts::default() };
         let (imports, notes) = (Vec::new(), Vec::new());
         Self {
-            fake,
+            cluster,
             facts,
             directory: "/laptop/demo",
             client_node: None,
@@ -80,7 +89,7 @@ impl Site {
             ..Options::default()
         };
         let stack = skep_manifest::read(&[input], &options, &Isolated).unwrap_or_else(|problems| panic!("{problems}"));
-        let mut request = Request::of(&stack, "test".into(), self.fake.history().last());
+        let mut request = Request::of(&stack, "test".into(), self.cluster.history().last());
         if let Some(checkout) = &mut request.wanted.checkout {
             checkout.node = self.client_node;
             checkout.imports = self.imports.iter().map(|path| (*path).to_owned()).collect();
@@ -92,10 +101,10 @@ impl Site {
 
     fn run(&mut self, mut request: Request) -> Result<(), String> {
         let mut facts = self.facts.clone();
-        for name in request.wanted.services.keys().filter(|name| !self.fake.services.contains_key(*name)) {
+        for name in request.wanted.services.keys().filter(|name| self.cluster.state().service_named(name).is_none()) {
             facts.replaced.entry(name.clone()).or_default();
         }
-        let resolved = resolve(&request.wanted, &self.fake, &facts, self.how);
+        let resolved = resolve(&request.wanted, &*self.cluster.state(), &facts, self.how);
         if let Some(start) = resolved.empty_starts.first() {
             return Err(start.text());
         }
@@ -103,7 +112,7 @@ impl Site {
             return Err(refusal.message.clone());
         }
         request.wanted.services.extend(resolved.services);
-        let answer = self.fake.run(Request { how: self.how, ..request });
+        let answer = self.cluster.run(Request { how: self.how, ..request });
         if let Some(refusal) = answer.refusals.first() {
             return Err(refusal.message.clone());
         }
@@ -112,8 +121,8 @@ impl Site {
         Ok(())
     }
 
-    fn spec(&self, key: &str) -> &ServiceSpec {
-        &self.fake.services[&format!("{STACK}_{key}")].spec
+    fn spec(&self, key: &str) -> ServiceSpec {
+        self.cluster.service(&format!("{STACK}_{key}")).spec.clone()
     }
 
     /// `TARGET=SOURCE[/SUBPATH]`, without the checksums in names.
@@ -143,20 +152,52 @@ impl Site {
         self.facts.surveys.get_mut(&id(node)).unwrap().paths.insert(path.into(), found);
     }
 
-    fn put_volume(&mut self, node: &str, name: &str) {
-        self.fake.nodes.iter_mut().find(|one| one.id == id(node)).unwrap().description.local_volumes.push(name.into());
+    fn change_node(&mut self, node: &str, change: impl FnOnce(&mut Node)) {
+        self.cluster.world.update_node(id(node), change);
     }
 
-    fn start(&mut self, key: &str, node: &str) {
-        let mut world = World::new(&NODES);
-        world.add_service(key, 1).task(1, node, TaskState::Running);
-        world.tasks[0].service = Some(self.fake.services[&format!("{STACK}_{key}")].id);
-        world.tasks[0].spec = self.spec(key).task.clone().into();
-        self.fake.tasks.append(&mut world.tasks);
+    fn put_volume(&mut self, node: &str, name: &str) {
+        self.change_node(node, |node| node.description.local_volumes.push(name.into()));
+    }
+
+    /// Gives the service a task that its node has not accepted yet.
+    fn assign(&mut self, key: &str, node: &str) -> TaskId {
+        let (own, world) = (self.cluster.service(&format!("{STACK}_{key}")), &mut self.cluster.world);
+        let state = world.view();
+        let (task, service) = (TaskId(state.index().into()), state.services().reference(own.id).unwrap());
+        world.apply(Change::CreateTask {
+            id: task,
+            service,
+            spec_version: own.spec_version,
+            slot: 1,
+            node: None,
+            desired: TaskState::Running,
+            start_ms: 0,
+            restarts: Vec::new(),
+            after: state.newest_in_slot(service, 1),
+        });
+        world.settle();
+        let (state, reference) = (world.view(), world.view().reference(task).unwrap());
+        let (if_version, node) =
+            (state.row_at(reference.handle()).unwrap().version, state.nodes().reference(id(node)).unwrap());
+        world.apply(Change::Assign { task: reference, if_version, node });
+        task
+    }
+
+    fn report(&mut self, task: TaskId, state: TaskState) {
+        let world = &mut self.cluster.world;
+        let task = world.view().reference(task).unwrap();
+        world.propose(vec![Group::of(Change::Status { task, state, at_ms: world.now.0, exit: None })]);
+    }
+
+    fn start(&mut self, key: &str, node: &str) -> TaskId {
+        let task = self.assign(key, node);
+        self.report(task, TaskState::Running);
+        task
     }
 
     fn tasks(&self) -> Vec<skep_proto::model::TaskSpec> {
-        self.fake.services.values().map(|service| service.spec.task.clone()).collect()
+        self.cluster.services().iter().map(|service| service.spec.task.clone()).collect()
     }
 }
 
@@ -212,7 +253,7 @@ fn a_tree_keeps_its_volume_when_the_paths_around_it_change() {
     // The stack is removed, and applied again on a node.
     let name = site.spec("db").mounts().next().unwrap().source.clone();
     site.put_volume("w1", &name);
-    site.fake.services.clear();
+    site.cluster.remove_services();
     site.client_node = Some(id("m1"));
     site.apply(&["db: volumes: ['./data/db/wal:/wal']"], "").unwrap();
     assert_eq!(site.mounts("db"), ["/wal=demo_data-db/content/wal"]);
@@ -224,13 +265,13 @@ fn a_rollback_that_drops_the_only_path_unties_the_service() {
     (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
     site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
     let first = skep_plan::Wanted {
-        services: [("demo_db".into(), site.spec("db").clone())].into(),
+        services: [("demo_db".into(), site.spec("db"))].into(),
         is_return: true,
         ..Default::default()
     };
     site.apply(&["db: volumes: ['v:/v', './c:/c']"], "v: ").unwrap();
     assert_eq!(site.nodes("db"), [id("m1")]);
-    assert_eq!(super::inherit(&first, &site.fake).services["demo_db"].storage.as_ref().unwrap().nodes, []);
+    assert_eq!(super::inherit(&first, &*site.cluster.state()).services["demo_db"].storage.as_ref().unwrap().nodes, []);
 }
 
 #[test]
@@ -258,7 +299,7 @@ fn on_a_node_a_relative_path_is_its_folder_until_it_is_imported() {
     site.apply(&services, "v: ").unwrap();
     assert_eq!((site.nodes("db"), site.tasks()), (vec![], tasks.clone()));
     // The folder is out of date by now.
-    let revisions = site.fake.history().revisions;
+    let revisions = site.cluster.history().revisions;
     site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
     assert_eq!(site.tasks(), tasks);
 }
@@ -341,7 +382,7 @@ fn a_first_writer_gathers_the_readers_of_a_path() {
     let mut site = Site::new();
     let mut services = vec!["a: volumes: ['/srv/x:/x:ro']", "b: volumes: ['/srv/x:/x:ro']"];
     site.apply(&services, "").unwrap();
-    [("a", "m1"), ("b", "w1")].iter().for_each(|(key, node)| site.start(key, node));
+    [("a", "m1"), ("b", "w1")].iter().for_each(|(key, node)| _ = site.start(key, node));
     services.push("writer: volumes: ['/srv/x:/x']");
     site.apply(&services, "").unwrap();
     assert_eq!(["a", "b", "writer"].map(|key| site.nodes(key)), [[id("w2")]; 3].map(Vec::from));
@@ -357,7 +398,7 @@ fn an_earlier_stack_is_recorded_where_it_runs_and_no_task_changes() {
     ];
     (site.directory, site.is_swarm) = ("/srv/old", true);
     site.apply(&services, "v: ").unwrap();
-    [("notes", "w1"), ("left", "m1"), ("right", "w2")].iter().for_each(|(key, node)| site.start(key, node));
+    [("notes", "w1"), ("left", "m1"), ("right", "w2")].iter().for_each(|(key, node)| _ = site.start(key, node));
     site.put_volume("m1", "demo_v");
     let tasks = site.tasks();
     (site.directory, site.is_swarm) = ("/laptop/demo", false);
@@ -365,11 +406,11 @@ fn an_earlier_stack_is_recorded_where_it_runs_and_no_task_changes() {
     assert_eq!(site.tasks(), tasks);
     assert_eq!(["notes", "left", "right"].map(|key| site.nodes(key)), ["w1", "m1", "w2"].map(|node| vec![id(node)]));
     // Neither does a client that knows no storage.
-    let specs: Vec<_> = site.fake.services.values().map(|service| service.spec.storage.clone()).collect();
+    let specs: Vec<_> = site.cluster.services().iter().map(|service| service.spec.storage.clone()).collect();
     site.is_swarm = true;
     site.apply(&services, "v: ").unwrap();
     assert_eq!(site.tasks(), tasks);
-    assert!(site.fake.services.values().map(|service| &service.spec.storage).eq(&specs));
+    assert!(site.cluster.services().iter().map(|service| &service.spec.storage).eq(&specs));
 }
 
 #[test]
@@ -427,7 +468,7 @@ fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_ser
     let services = ["db: volumes: ['v:/v', 'old:/o', './data:/d', './conf:/c:ro', '/usr/src/shop:/s', /cache]"];
     site.apply(&services, "v: , old: {external: true}").unwrap();
     let list = |site: &Site| {
-        let all = crate::inventory::list(&site.fake, STACK).unwrap().into_iter();
+        let all = crate::inventory::list(&*site.cluster.state(), STACK).unwrap().into_iter();
         Vec::from_iter(all.map(|one| (one.storage.name, one.storage.origin, one.nodes.concat())))
     };
     let expected = [
@@ -440,7 +481,7 @@ fn each_kind_of_storage_is_recorded_by_its_name_in_the_file_and_outlives_its_ser
     ];
     let mut expected = Vec::from(expected.map(|(name, origin, node)| (name.to_owned(), origin, node.to_owned())));
     assert_eq!(list(&site), expected);
-    site.fake.services.clear();
+    site.cluster.remove_services();
     expected.remove(2);
     assert_eq!(list(&site), expected);
 }
@@ -450,7 +491,7 @@ fn a_removed_stack_finds_its_folder_on_a_node_from_anywhere() {
     let mut site = Site::new();
     (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
     site.apply(&["db: volumes: ['./data:/db']"], "").unwrap();
-    site.fake.services.clear();
+    site.cluster.remove_services();
     (site.directory, site.client_node) = ("/laptop/demo", None);
     let loss = site.apply(&["pg: volumes: ['./data:/db']"], "").unwrap_err();
     assert!(loss.starts_with("./data was /srv/demo/data on node m1, which is gone"), "{loss}");
@@ -465,10 +506,11 @@ fn a_path_has_what_a_removed_stack_wrote_below_it() {
     site.apply(&["app: volumes: ['./data/db:/app/db']"], "").unwrap();
     let name = site.spec("app").mounts().next().unwrap().source.clone();
     site.put_volume("w1", &name);
-    site.fake.services.clear();
-    let record = std::mem::take(&mut site.fake.documents);
+    site.cluster.remove_services();
+    let record = site.cluster.state().documents(&Kind::Stack.prefix()).remove(0);
+    site.cluster.world.apply(Change::delete(&*record));
     assert!(site.apply(&["app: volumes: ['./data:/app']"], "").unwrap_err().contains(&name), "without a record");
-    site.fake.documents = record;
+    site.cluster.put(&record.path, record.content.clone());
     site.apply(&["app: volumes: ['./data:/app']"], "").unwrap();
     assert_eq!(site.mounts("app"), ["/app/db=demo_data-db/content", "/app=demo_data/content"]);
 }
@@ -487,7 +529,7 @@ fn new_storage_in_the_place_of_data_is_a_loss_also_after_a_removal() {
         for _ in 0..2 {
             let loss = site.apply(&[after], "a: , b: ").unwrap_err();
             assert!(loss.starts_with(expected), "{loss}");
-            site.fake.services.clear();
+            site.cluster.remove_services();
         }
     }
 }
@@ -512,14 +554,14 @@ fn a_renamed_writer_is_removed_first_and_another_checkout_must_say_so() {
 fn storage_passes_to_another_service_only_after_its_writer_has_stopped() {
     let mut site = Site::new();
     site.apply(&["app: volumes: ['v:/v']"], "v: ").unwrap();
-    site.start("app", "w1");
+    let task = site.start("app", "w1");
     let split = ["app: depends_on: [db]", "db: volumes: ['v:/v']"];
     for _ in 0..2 {
         let refusal = site.apply(&split, "v: ").unwrap_err();
         assert!(refusal.starts_with("demo_db would write to the volume demo_v while the present tasks"), "{refusal}");
         site.apply(&["app: init: true"], "v: ").unwrap();
     }
-    site.fake.tasks.clear();
+    site.report(task, TaskState::Shutdown);
     site.apply(&split, "v: ").unwrap();
     site.start("db", "w1");
     site.apply(&["app: volumes: ['v:/v']", split[1]], "v: ").expect("services may share it");
@@ -540,10 +582,10 @@ fn a_return_to_storage_that_was_replaced_is_a_loss() {
     for _ in 0..2 {
         let loss = site.apply(&first, "a: , b: ").unwrap_err();
         assert!(loss.starts_with("/db was b and is now a"), "{loss}");
-        site.fake.services.clear();
+        site.cluster.remove_services();
     }
     site.apply(&second, "a: , b: ").unwrap();
-    let revisions = site.fake.history().revisions;
+    let revisions = site.cluster.history().revisions;
     site.run(Request::of_rollback(&revisions[0], revisions.last().unwrap())).unwrap();
     assert_eq!(site.notes, ["service demo_db: /db returns to a, without what was written to b"]);
 }
@@ -566,9 +608,9 @@ fn a_volume_of_an_image_that_could_not_be_read_is_not_dropped_without_consent() 
 fn a_volume_that_no_node_has_reported_yet_is_data_too() {
     let mut site = Site::new();
     site.apply(&["db: volumes: ['a:/db']"], "a: ").unwrap();
-    site.start("db", "w2");
+    let task = site.assign("db", "w2");
     for state in [TaskState::Assigned, TaskState::Running] {
-        site.fake.tasks[0].status.state = state;
+        site.report(task, state);
         assert!(site.apply(&["pg: volumes: ['b:/db']"], "b: ").unwrap_err().starts_with("/db was a and is now b"));
     }
 }

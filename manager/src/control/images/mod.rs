@@ -10,6 +10,8 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use skep_backend::control::ControlError;
 use skep_backend::stacks::StackPlanner;
+use skep_core::assignments::derive::is_in_mesh;
+use skep_core::volumes::orders;
 use skep_identity::Identity;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::view::FULL_MESH;
@@ -20,9 +22,7 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::Control;
-use crate::dispatcher::is_in_mesh;
 use crate::store::State;
-use crate::volumes::orders;
 
 pub use finder::Finder;
 use finder::Found;

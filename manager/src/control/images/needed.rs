@@ -59,10 +59,10 @@ fn repositories(spec: &ServiceSpec) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
     use skep_proto::model::ServiceMode;
 
     use super::*;
-    use crate::world::World;
 
     #[test]
     fn a_pinned_image_is_needed_by_its_digest_and_another_by_its_tag() {

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use prost::Message as _;
+use skep_core::gateway::orders;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
@@ -15,7 +16,6 @@ use skep_wire::gateway as wire;
 use super::dirty::DirtyKeys;
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::store_api::ClusterView;
-use crate::gateway::orders;
 
 #[derive(Debug, Default)]
 pub struct SentGateway {

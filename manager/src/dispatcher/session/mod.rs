@@ -1,7 +1,6 @@
 //! One agent's session: it reads, writes and records the node side by side, until one of the three ends it.
 
 pub(super) mod assignments;
-pub(super) mod derive;
 pub(super) mod dirty;
 mod endpoints;
 mod files;
@@ -37,6 +36,7 @@ use super::nodes::troubles::Refusal;
 use super::serving::{Origin, Registered, Serving, lock, sleep_until_or_never};
 use super::store_api::NodeChange;
 use super::{Leadership, status};
+pub(super) use skep_core::assignments::derive;
 
 /// Data path port until the cluster's record is known (VXLAN, RFC 7348).
 const DATA_PATH_PORT: u16 = 4789;

@@ -75,11 +75,11 @@ fn removal(name: String, sent: Sent) -> Option<AssignmentChange> {
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
     use skep_proto::model::document::Stored;
     use skep_proto::model::secret::SecretData;
 
     use super::*;
-    use crate::world::World;
 
     #[test]
     fn a_node_keeps_its_policies_or_denies_everything_while_their_document_cannot_be_read() {

@@ -130,10 +130,10 @@ impl Source {
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
     use skep_proto::model::secret::SecretData;
 
     use super::*;
-    use crate::world::World;
 
     #[test]
     fn values_that_cannot_be_read_are_sent_neither_as_empty_nor_as_missing() {

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use skep_core::gateway::orders;
+use skep_core::gateway::way_in::is_unicast;
 use skep_proto::labels::PUBLIC_ADDRESS_LABEL;
 use skep_proto::model::way_in::Gateways;
 use skep_proto::model::{Node, NodeId, NodeState};
 
-use crate::gateway::orders;
 use crate::store::State;
 
 /// Probes in a row that change the verdict on a gateway.
@@ -98,15 +99,6 @@ impl History {
             *self = Self { verdict: Some(result), streak: 0 };
         }
     }
-}
-
-/// Whether it can be the address at which clients reach a host.
-pub(super) fn is_unicast(address: IpAddr) -> bool {
-    let is_special = match address {
-        IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
-        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4_mapped().is_some(),
-    };
-    !(is_special || address.is_loopback() || address.is_unspecified() || address.is_multicast())
 }
 
 /// RFC 1918, RFC 6598 and RFC 4193.

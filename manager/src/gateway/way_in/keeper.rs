@@ -128,7 +128,7 @@ impl Keeper {
         let cluster = state.cluster()?.id.to_string();
         let failed = |error: String| Obstacle::Provider { error: clip(&error).to_owned(), since: now };
         let attempt = async {
-            let secret = crate::gateway::dns::secret(dns, state).map_err(failed)?;
+            let secret = skep_core::gateway::dns::secret(dns, state).map_err(failed)?;
             let provider = DnsProvider::parse(&dns.provider).map_err(|why| failed(why.into()))?;
             let zone = Zone { name: zone, provider, secret: &secret };
             let found = self.look_up(&zone, host).await.map_err(failed)?;

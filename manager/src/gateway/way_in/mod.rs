@@ -11,80 +11,12 @@ pub mod records;
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
-
-use skep_proto::model::backup::restored_path;
-use skep_proto::model::document::{Kind, Stored, Unreadable};
-use skep_proto::model::feature::Feature;
-use skep_proto::model::gateway::GatewaySettings;
-use skep_proto::model::way_in::{FloatingAddress, HostRecords, Obstacle, WayIn};
-use skep_proto::model::{Document, DocumentId, Meta, Node};
+use skep_proto::model::document::Stored;
+use skep_proto::model::{Document, DocumentId, Meta};
 
 use crate::store::{Change, State};
 
-/// A restored cluster may be a drill, which must not take the clients of the original.
-pub fn is_active(state: &State) -> bool {
-    let settings = state.cluster().and_then(|cluster| cluster.gateway.as_ref());
-    settings.is_some_and(|own| own.records.is_some() || own.floating.is_some())
-        && state.documents().named(&restored_path()).is_none()
-}
-
-/// # Errors
-/// A text that names the setting.
-pub fn check(settings: &GatewaySettings, state: &State) -> Result<(), String> {
-    if (settings.records.is_some() || settings.floating.is_some()) && !state.supports(Feature::WayIn) {
-        return Err("a manager runs a release without DNS records and floating addresses: upgrade it first".into());
-    }
-    if settings.records.is_some() && settings.dns.is_none() {
-        return Err("--dns-records needs --dns-provider and --dns-zone".into());
-    }
-    if settings.records.is_some_and(|records| !(1..=3600).contains(&records.ttl_seconds)) {
-        return Err("--dns-ttl is from 1s to 1h".into());
-    }
-    let Some(FloatingAddress { address, command }) = &settings.floating else { return Ok(()) };
-    if !gateways::is_unicast(*address) {
-        return Err(format!("{address} cannot be a floating address: choose a free one of the nodes' network"));
-    }
-    let has_it = |node: &Node| node.address == Some(*address) || node.description.data_path.contains(address);
-    if let Some(node) = state.nodes().values().find(|node| has_it(node)) {
-        return Err(format!("{address} is the address of node {}: choose a free one", node.description.hostname));
-    }
-    if !(command.is_empty() || command.starts_with('/')) || command.len() > 1000 || command.contains(char::is_control) {
-        return Err("--floating-command is the absolute path of a program on each node".into());
-    }
-    Ok(())
-}
-
-/// For [`skep_proto::model::gateway::RouteStatus::way_in`].
-pub fn describe(state: &State, host: &str) -> String {
-    let (settings, mut parts) = (state.gateway(), Vec::new());
-    if settings.records.is_some() {
-        parts.push(match read::<HostRecords>(state, &Kind::HostRecords.path("", host)) {
-            _ if settings.records_zone(host).is_none() => "outside the zones".into(),
-            Ok(HostRecords { obstacle, addresses, .. }) => match obstacle {
-                Some(Obstacle::Unmarked | Obstacle::OtherCluster(_)) => "foreign records".into(),
-                Some(Obstacle::Alias(target)) => format!("alias of {target}"),
-                Some(Obstacle::Provider { .. }) => "the provider fails".into(),
-                None if addresses.is_empty() => "no records yet".into(),
-                None => Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(","),
-            },
-            Err(unreadable) => unreadable.to_string(),
-        });
-    }
-    if let Some(floating) = &settings.floating {
-        let place = read::<WayIn>(state, &WayIn::path()).map(|WayIn { holder, .. }| {
-            let node = holder.and_then(|id| state.nodes().values().find(|node| node.id.to_string() == id));
-            format!("{} on {}", floating.address, node.map_or("no node", |node| &node.description.hostname))
-        });
-        parts.push(place.unwrap_or_else(|unreadable| unreadable.to_string()));
-    }
-    parts.join("; ")
-}
-
-/// The default while there is no such document.
-pub fn read<T: Stored + Default>(state: &State, path: &str) -> Result<T, Unreadable> {
-    state.documents().named(path).map_or_else(|| Ok(T::default()), |document| document.read())
-}
+pub use skep_core::gateway::way_in::{is_active, read};
 
 /// The store refuses it if the document has changed since `state`.
 pub fn put(state: &State, path: String, value: &impl Stored) -> Change {

@@ -1,17 +1,19 @@
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use skep_backend::way_in::{Records, Update};
+use skep_core::world::World;
 use skep_proto::labels::PUBLIC_ADDRESS_LABEL;
-use skep_proto::model::way_in::RecordSettings;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::way_in::{HostRecords, Obstacle, RecordSettings};
 use skep_proto::model::{Availability, NodeId, ServiceMode, Timestamp};
 
 use super::gateways::{Candidate, Probes};
 use super::lease::{Claim, Lease};
 use super::records::{Goal, LINGER};
 use super::*;
-use crate::volumes::moves::tests::world;
-use crate::world::World;
 
 fn addresses(last: &[u8]) -> BTreeSet<IpAddr> {
     last.iter().map(|last| IpAddr::from([192, 0, 2, *last])).collect()
@@ -56,7 +58,7 @@ fn a_gateway_without_its_daemon_is_the_last_resort() {
 
 #[test]
 fn private_addresses_need_consent_and_drained_nodes_are_left_out() {
-    let mut world = world();
+    let mut world = World::new().nodes(3).with_manager().upgraded();
     world.add_service("shop", ServiceMode::Replicated { replicas: 1 }, |spec| {
         spec.annotations.labels.insert("skep.route".into(), "shop.example.com".into());
     });

@@ -42,8 +42,9 @@ fn a_copy_that_is_reported_after_the_apply_changes_no_service() {
 #[test]
 fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
     let (mut site, services) = (Site::new(), ["a: gpus: all, volumes: ['v:/v']", "b: volumes: ['v:/v']"]);
-    for node in &mut site.fake.nodes {
-        node.spec.annotations.labels.insert(skep_proto::labels::ALLOW_LABEL.into(), "device".into());
+    for node in NODES {
+        let allow = skep_proto::labels::ALLOW_LABEL.into();
+        site.change_node(node, |node| _ = node.spec.annotations.labels.insert(allow, "device".into()));
     }
     assert!(site.apply(&services, "v: ").unwrap_err().starts_with("no node has the device nvidia.com/gpu=all"));
     site.facts.surveys.get_mut(&id("w2")).unwrap().devices.insert("nvidia.com/gpu=all".into());
@@ -57,9 +58,6 @@ fn a_service_and_its_data_go_to_the_node_with_its_gpu() {
 #[test]
 fn the_socket_binds_a_service_to_the_managers_unless_a_worker_has_its_data() {
     let mut site = Site::new();
-    let membership =
-        skep_proto::model::node::ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() };
-    site.fake.nodes.iter_mut().for_each(|node| node.manager = (node.id == id("m1")).then_some(membership));
     site.put_volume("w1", "demo_v");
     let services = ["a: volumes: ['/run/docker.sock:/s']", "b: volumes: ['/run/docker.sock:/s', 'v:/v']"];
     for changes in [3, 0] {
@@ -73,7 +71,7 @@ fn a_removed_service_stops_first_if_only_its_old_task_has_the_volume() {
     let mut site = Site::new();
     site.apply(&["pg: volumes: ['v:/v']"], "v: ").unwrap();
     site.start("pg", "w1");
-    std::sync::Arc::make_mut(site.fake.services.get_mut("demo_pg").unwrap()).spec.task.containers[0].mounts.clear();
+    site.cluster.change_service("demo_pg", |own| own.spec.task.containers[0].mounts.clear());
     site.how.force = true;
     site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
     assert!(site.text.contains("demo_pg stops before demo_db starts"), "{}", site.text);

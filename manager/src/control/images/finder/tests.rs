@@ -1,9 +1,9 @@
 use async_trait::async_trait;
 use skep_backend::RemoteError;
 use skep_backend::image_transfer::Archive;
+use skep_core::world::World;
 
 use super::*;
-use crate::world::World;
 
 /// What nodes answer when they are asked for an image.
 #[derive(Default)]

@@ -10,22 +10,6 @@ impl ControlPlane for World {
     fn events(&self) -> skep_backend::events::EventFeed {
         skep_backend::events::EventFeed::none()
     }
-    fn state(&self) -> Arc<dyn skep_backend::state::ClusterState> {
-        // Only the lookups of a `container_name` and of a task's node read it.
-        Arc::new(skep_backend::state::testing::World::new(&[]))
-    }
-    async fn current_state(&self) -> Result<Arc<dyn skep_backend::state::ClusterState>, ControlError> {
-        unimplemented!("the Docker face reads single objects")
-    }
-    fn follow(&self) -> skep_backend::state::Followed {
-        unimplemented!("the Docker face follows events")
-    }
-    async fn put_document(&self, _: Document) -> Result<Arc<Document>, ControlError> {
-        unimplemented!("the Docker face has no documents")
-    }
-    async fn remove_document(&self, _: DocumentId, _: Version) -> Result<(), ControlError> {
-        unimplemented!("the Docker face has no documents")
-    }
 
     async fn cluster(&self) -> Result<Arc<Cluster>, ControlError> {
         Ok(Arc::new(self.state.lock().unwrap().cluster.clone().unwrap()))
@@ -426,6 +410,30 @@ impl ControlPlane for World {
         let (ours, theirs) = tokio::io::duplex(1 << 14);
         tokio::spawn(docker::serve_connection(theirs, router));
         Ok(Box::new(ours))
+    }
+}
+
+#[async_trait]
+impl Documents for World {
+    fn state(&self) -> Arc<dyn skep_backend::state::ClusterState> {
+        // Only the lookups of a `container_name` and of a task's node read it.
+        Arc::new(skep_backend::state::testing::World::new(&[]))
+    }
+
+    async fn current_state(&self) -> Result<Arc<dyn skep_backend::state::ClusterState>, ControlError> {
+        unimplemented!("the Docker face reads single objects")
+    }
+
+    fn follow(&self) -> skep_backend::state::Followed {
+        unimplemented!("the Docker face follows events")
+    }
+
+    async fn put_document(&self, _: Document) -> Result<Arc<Document>, ControlError> {
+        unimplemented!("the Docker face has no documents")
+    }
+
+    async fn remove_document(&self, _: DocumentId, _: Version) -> Result<(), ControlError> {
+        unimplemented!("the Docker face has no documents")
     }
 }
 

@@ -1,0 +1,187 @@
+//! The managers' real core in memory, for tests of single steps. What a user can see is tested in `tests/scenarios`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_backend::ControlError;
+use skep_backend::stacks::{Action, Draft, StackPlanner, Step};
+use skep_backend::state::ClusterState;
+use skep_core::world::World;
+use skep_manifest::reader::Isolated;
+use skep_manifest::{Input, Options};
+use skep_plan::{How, Prune};
+use skep_proto::model::secret::SecretData;
+use skep_proto::model::{Service, ServiceMode, TaskState};
+
+use crate::decide::{Decision, Remarks, decide};
+use crate::record::{Apply, Record, Stage};
+use crate::release::StoredRelease;
+use crate::revisions::History;
+use crate::takeover::Takeover;
+use crate::{Answer, Applies, Request, Revision};
+
+pub const STACK: &str = "demo";
+
+/// Its tasks run at once. Those of the image `crashes` then fail.
+pub struct Cluster {
+    pub world: World,
+    /// For the next apply.
+    pub takeover: Takeover,
+}
+
+impl Cluster {
+    pub fn new() -> Self {
+        Self::of(World::new().nodes(1).upgraded().with_manager())
+    }
+
+    pub fn of(mut world: World) -> Self {
+        world.stack_planners = vec![Arc::new(Applies)];
+        Self { world, takeover: Takeover::default() }
+    }
+
+    pub fn under_new_leader(&self) -> Self {
+        Self::of(self.world.under_new_leader())
+    }
+
+    pub fn state(&self) -> Arc<dyn ClusterState> {
+        self.world.cluster_state()
+    }
+
+    /// By name.
+    pub fn services(&self) -> Vec<Arc<Service>> {
+        let mut services = self.state().services();
+        services.sort_by(|a, b| a.spec.annotations.name.cmp(&b.spec.annotations.name));
+        services
+    }
+
+    #[track_caller]
+    pub fn service(&self, name: &str) -> Arc<Service> {
+        self.state().service_named(name).unwrap()
+    }
+
+    pub fn change_service(&mut self, name: &str, change: impl FnOnce(&mut Service)) {
+        self.world.update_service(self.service(name).id, change);
+    }
+
+    pub fn remove_service(&mut self, name: &str) {
+        self.execute(Step::RemoveService(self.service(name).id).into()).unwrap();
+    }
+
+    pub fn remove_services(&mut self) {
+        self.services().iter().for_each(|service| self.remove_service(&service.spec.annotations.name));
+    }
+
+    pub fn put(&mut self, path: &str, content: SecretData) {
+        let draft = Draft::new(self.state().document(path).as_deref(), path.into(), content);
+        self.execute(Step::Put(draft).into()).unwrap();
+    }
+
+    pub fn request(&self, text: &str) -> Request {
+        self.request_of("compose.yml", text)
+    }
+
+    pub fn request_of(&self, file: &str, text: &str) -> Request {
+        let input = Input { name: file.into(), text: text.into(), directory: "/".into() };
+        let options = Options {
+            stack: Some(STACK.into()),
+            env_files: Some(Vec::new()),
+            environment: [("KEY".into(), "sesame".into())].into(),
+            ..Options::default()
+        };
+        let stack = skep_manifest::read(&[input], &options, &Isolated).unwrap_or_else(|problems| panic!("{problems}"));
+        let request = Request::of(&stack, "test".into(), self.history().last());
+        Request { how: How { force: false, prune: Prune::Owned }, ..request }
+    }
+
+    pub fn history(&self) -> History {
+        History::of(&*self.state(), STACK).unwrap()
+    }
+
+    /// Stores an apply, and leaves its record in `stage`.
+    pub fn store(&mut self, text: &str, stage: Stage) -> Answer {
+        self.store_request(self.request(text), stage)
+    }
+
+    pub fn store_request(&mut self, request: Request, stage: Stage) -> Answer {
+        let (state, stack) = (self.state(), request.wanted.name.clone());
+        let remarks = Remarks { takeover: std::mem::take(&mut self.takeover), ..Remarks::default() };
+        let Decision { answer, targets, release } = decide(&request, remarks, &*state, state.now()).unwrap();
+        let Some(release) = release else { return answer };
+        let (number, services) = (crate::record::next_number(&*state, &stack), request.wanted.services.into_keys());
+        let record = Record { stage, targets: targets.len(), services: services.collect(), ..Record::default() };
+        self.execute(Step::Put(Apply::create(&stack, number, &record)).into()).unwrap();
+        let apply = Apply::all(&*self.state(), &stack).pop().unwrap();
+        let targets = targets.iter().enumerate().map(|(position, target)| apply.target(position, target));
+        for draft in targets.chain(release.drafts(&stack, number)) {
+            self.execute(Step::Put(draft).into()).unwrap();
+        }
+        answer
+    }
+
+    pub fn apply(&mut self, text: &str) -> Answer {
+        self.run(self.request(text))
+    }
+
+    /// An apply of which one service fails, because another client writes it meanwhile.
+    pub fn apply_without(&mut self, name: &str, text: &str) {
+        self.store(text, Stage::Running);
+        let present = self.state().service_named(name);
+        match present {
+            Some(_) => self.change_service(name, |own| _ = own.spec.annotations.labels.insert("a".into(), "b".into())),
+            None => _ = self.world.add_service(name, ServiceMode::Replicated { replicas: 0 }, |_| {}),
+        }
+        self.world.settle_stacks();
+        match present {
+            Some(before) => self.change_service(name, |own| own.spec.clone_from(&before.spec)),
+            None => self.remove_service(name),
+        }
+        self.settle();
+    }
+
+    pub fn run(&mut self, request: Request) -> Answer {
+        let answer = self.store_request(request, Stage::Running);
+        self.settle();
+        answer
+    }
+
+    /// Does what `skep stack rollback` does.
+    pub fn roll_back(&mut self, number: Option<u64>) -> Answer {
+        let all = self.history().revisions;
+        let found = number.map_or(Revision::previous(&all), |number| all.iter().find(|found| found.number == number));
+        let request = Request::of_rollback(found.unwrap(), all.last().unwrap());
+        self.run(Request { how: How { force: false, prune: Prune::Owned }, ..request })
+    }
+
+    pub fn last(&self) -> Apply {
+        Apply::all(&*self.state(), STACK).pop().unwrap()
+    }
+
+    pub fn plan(&self) -> Vec<Action> {
+        Applies.plan(&self.state(), STACK, self.world.now).actions
+    }
+
+    pub fn execute(&mut self, action: Action) -> Result<(), ControlError> {
+        self.world.execute(action)
+    }
+
+    /// Lets time pass until all releases have a verdict, for half a minute at most.
+    pub fn settle(&mut self) {
+        self.pass(0);
+        for _ in 0..5 {
+            if StoredRelease::all(&*self.state(), STACK).iter().any(|one| one.release.state.is_open()) {
+                self.pass(6);
+            }
+        }
+    }
+
+    pub fn pass(&mut self, seconds: u64) {
+        self.world.now = self.world.now.after(Duration::from_secs(seconds));
+        self.world.settle();
+        for task in self.state().tasks() {
+            if task.spec.containers[0].image == "crashes" && task.status.state == TaskState::Running {
+                self.world.end(&task, TaskState::Failed, "exit 1");
+                self.world.settle();
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! What an admitted change does that its author may not want. Like a refusal, it is only about what the change adds.
+
+mod guards;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use skep_cluster::admission::Review;
+use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::model::autoscale::Autoscale;
+use skep_proto::model::node::Allowance;
+use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec, route, volume};
+
+use super::ports;
+use super::services::pod_security;
+use crate::allocator::owners::Owner;
+use crate::placement::filter::suits;
+use crate::store::State;
+
+/// The default TCP ports of servers that hold data.
+const DATABASES: [(u16, &str); 14] = [
+    (1433, "SQL Server"),
+    (1521, "Oracle"),
+    (2379, "etcd"),
+    (3306, "MySQL"),
+    (5432, "PostgreSQL"),
+    (5984, "CouchDB"),
+    (6379, "Redis"),
+    (6432, "PgBouncer"),
+    (7687, "Neo4j"),
+    (9042, "Cassandra"),
+    (9200, "Elasticsearch"),
+    (11211, "memcached"),
+    (26257, "CockroachDB"),
+    (27017, "MongoDB"),
+];
+
+/// `state` contains the change. `None` stands for a service that does not exist.
+pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: &State) -> Review {
+    let mut review = Review::default();
+    if let Some(spec) = after {
+        of_ports(&mut review, spec, before, state);
+        of_allowances(&mut review, spec, before, state);
+        let known = before.map(surprises).unwrap_or_default();
+        let added = surprises(spec).into_iter().filter(|text| !known.contains(text));
+        review.warnings.extend(added.map(|text| format!("service {}: {text}", spec.annotations.name)));
+        let violated = pod_security(spec, state).and_then(|policy| policy.warn.judge_service(spec, before));
+        review.warnings.extend(violated.map(|text| format!("service {} would violate {text}", spec.annotations.name)));
+    }
+    guards::review(&mut review, before, after, state);
+    review
+}
+
+fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec>, state: &State) {
+    let (name, added) = (&spec.annotations.name, ports::added(spec, before));
+    review.warnings.extend(added.iter().filter_map(|port| open_database(name, port)));
+    let mut seen = BTreeSet::new();
+    for (port, owner) in ports::conflicts(spec, before, state) {
+        if let Owner::Program(node, own) = owner
+            && seen.insert(port)
+        {
+            let text = own.describe(&node.description.hostname);
+            review.warnings.push(format!("service {name}: {text}, and keeps its clients until it stops"));
+        }
+    }
+    // Managers know only the addresses that nodes use for the cluster.
+    let is_known = |address: &IpAddr| {
+        let has_it = |node: &Node| node.description.data_path.contains(address) || node.address == Some(*address);
+        address.is_loopback() || address.is_unspecified() || state.nodes().values().any(|node| has_it(node))
+    };
+    let addresses = BTreeSet::from_iter(spec.ports().filter_map(|port| port.address));
+    review.notes.extend(addresses.into_iter().filter(|address| !is_known(address)).map(|address| {
+        format!("service {name}: no node is known by the address {address}; its ports are closed unless a node has it")
+    }));
+}
+
+/// Settings that do not do what they seem to.
+fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
+    let (labels, platforms) = (&spec.annotations.labels, &spec.task.placement.platforms);
+    let sleeps = Autoscale::of(spec).is_some_and(|autoscale| autoscale.min == 0);
+    let all = [
+        (
+            sleeps && spec.ports().next().is_some(),
+            "only its routes wake it from zero tasks or keep it awake, not its published ports",
+        ),
+        (
+            sleeps && route::of(labels).iter().any(|route| route.weight.is_some()),
+            "a route with a weight does not wake it from zero tasks while another service answers",
+        ),
+        (
+            labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| policy == volume::MOVE),
+            "the volume policy move starts a task elsewhere without its data: write empty, or follow to move the data",
+        ),
+        // The docker CLI leaves out the architecture arm.
+        (
+            !platforms.is_empty() && platforms.iter().all(|platform| platform.architecture.is_empty()),
+            "its platform names no architecture: an image for 32-bit ARM needs a constraint on node.platform.arch",
+        ),
+    ];
+    all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+}
+
+fn open_database(service: &str, port: &PortConfig) -> Option<String> {
+    if port.protocol != Protocol::Tcp || port.address.is_some_and(|address| !address.is_unspecified()) {
+        return None;
+    }
+    let (target, database) = DATABASES.into_iter().find(|(number, _)| *number == port.target)?;
+    let nodes = if port.mode == PublishMode::Ingress { "every node" } else { "its nodes" };
+    Some(format!(
+        "service {service}: {database}'s port {target} is open to the world on {nodes}, even where a firewall such as \
+         ufw denies by default. Other services need no published port; for the nodes alone, write \
+         \"127.0.0.1:{}:{target}\" in a file for `skep apply`",
+        port.published.unwrap_or(target)
+    ))
+}
+
+fn of_allowances(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec>, state: &State) {
+    let (needs, had) = (spec.task.allowances(), before.map(|before| before.task.allowances()).unwrap_or_default());
+    if needs.iter().all(|what| had.contains(what)) {
+        return;
+    }
+    let missing = |node: &Node| Vec::from_iter(needs.iter().copied().filter(|what| !node.grants(*what)));
+    let suitable =
+        state.nodes().values().filter(|node| node.spec.availability == Availability::Active && suits(node, &spec.task));
+    let storage = spec.storage.as_deref().cloned().unwrap_or_default();
+    let has_data = |node: &Node| {
+        storage.nodes.contains(&node.id) || storage.volumes.iter().any(|name| state.volume_on(name, node.id).is_some())
+    };
+    // Only a manager's socket shows the cluster.
+    let best = suitable.min_by_key(|node| {
+        (!has_data(node), missing(node).len(), node.spec.role != NodeRole::Manager, &node.description.hostname)
+    });
+    let Some(node) = best else { return };
+    let (name, missing) = (&node.description.hostname, missing(node));
+    if !missing.is_empty() {
+        review.lacking = Some((name.clone(), missing));
+    } else if node.spec.role == NodeRole::Worker && needs.contains(&Allowance::Socket) {
+        review.notes.push(format!(
+            "service {} gets the socket of a worker such as {name}, which shows only that node's containers",
+            spec.annotations.name
+        ));
+    }
+}

@@ -1,0 +1,92 @@
+//! Routes, and the paths that stay closed after their service is removed.
+//!
+//! | a [`ClosedRoute`] is | when |
+//! |---|---|
+//! | written | a service with a guarded route is removed, in the same entry of the log |
+//! | hidden | while a service has a route for its path. So the path is closed again if that release is undone |
+//! | deleted | by `skep route rm`, by an update that drops the route, or with a service whose route has no guard |
+
+use std::collections::BTreeSet;
+
+use sha2::{Digest, Sha256};
+use skep_cluster::ControlError;
+use skep_proto::labels::{DOCUMENT_LABEL, ROUTE_LABEL, STACK_LABEL, family};
+use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::route::closed::ClosedRoute;
+use skep_proto::model::route::{self, Route, RouteAddress};
+use skep_proto::model::{Document, DocumentId, Meta, Service, ServiceSpec};
+
+use crate::store::{Change, State};
+
+pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Result<(), ControlError> {
+    // Another release has stored these labels, and their paths answer 503.
+    if old.is_some_and(|old| are_same(old, spec)) && route::read(&spec.annotations.labels).is_err() {
+        return Ok(());
+    }
+    crate::gateway::check(spec, state).map_err(ControlError::InvalidArgument)
+}
+
+/// The services that have one of its hosts and paths.
+pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
+    route::of(&spec.annotations.labels).iter().flat_map(|route| state.route_owners(route)).collect()
+}
+
+/// The changes that go with the removal of a service.
+pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
+    if !state.supports(Feature::Stacks) {
+        return Vec::new();
+    }
+    let (routes, labels) = (state.service_routes(service.id), &service.spec.annotations.labels);
+    let close = |address: RouteAddress| {
+        let (id, stack) = (id_of(&address.to_string()), labels.get(STACK_LABEL).cloned().unwrap_or_default());
+        let content = ClosedRoute { address, service: service.spec.annotations.name.clone(), stack }.content();
+        let meta = state.documents().get(id).map_or_else(Meta::default, |known| known.meta);
+        Change::update(&Document { id, meta, path: Kind::ClosedRoute.path("", &id.to_string()), content })
+    };
+    let changes = routes.served.iter().filter_map(|route| match (route.has_guard(), route.group.is_empty()) {
+        // The rule of a stored Ingress keeps its path itself, until the Ingress is deleted.
+        (true, false) if labels.contains_key(DOCUMENT_LABEL) => None,
+        (true, _) => Some(close(route.clone().into())),
+        // The path of a group may have had the guard of another member.
+        (false, false) => None,
+        (false, true) => closed(&route.address(), state).map(Change::delete),
+    });
+    changes.chain(routes.closed.iter().cloned().map(close)).collect()
+}
+
+/// The changes that go with an update.
+pub fn open_dropped(old: &Service, spec: &ServiceSpec, state: &State) -> Vec<Change> {
+    if are_same(&old.spec, spec) {
+        return Vec::new();
+    }
+    let addresses = |routes: &[Route]| BTreeSet::from_iter(routes.iter().map(Route::address));
+    let dropped = &addresses(&state.service_routes(old.id).served) - &addresses(&route::of(&spec.annotations.labels));
+    dropped.iter().filter_map(|address| closed(address, state)).map(Change::delete).collect()
+}
+
+/// For `skep route rm`.
+pub fn open(address: &str, state: &State) -> Result<Change, ControlError> {
+    if let Some((_, service)) = state.routes().find(|(route, _)| route.address() == address) {
+        let name = &service.spec.annotations.name;
+        return Err(ControlError::FailedPrecondition(format!(
+            "the route {address} belongs to service {name}: remove it there"
+        )));
+    }
+    closed(address, state)
+        .map(Change::delete)
+        .ok_or_else(|| ControlError::NotFound { kind: "closed route", reference: address.to_owned() })
+}
+
+pub fn closed<'a>(address: &str, state: &'a State) -> Option<&'a Document> {
+    state.documents().get(id_of(address)).map(|document| &**document)
+}
+
+fn are_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    family(&old.annotations.labels, ROUTE_LABEL).eq(family(&new.annotations.labels, ROUTE_LABEL))
+}
+
+/// An address may be longer than the name of a document.
+fn id_of(address: &str) -> DocumentId {
+    DocumentId(u128::from_be_bytes(*Sha256::digest(address).first_chunk().expect("a digest has 32 bytes")))
+}

@@ -1,0 +1,91 @@
+//! The steps of stacks. The leader, a dry run and the tests all get their changes here.
+
+use rand::RngCore;
+use skep_cluster::ControlError;
+use skep_cluster::admission::ServiceUpdate;
+use skep_cluster::stacks::{Action, Step};
+use skep_proto::model::{ConfigId, DocumentId, NetworkId, SecretId, ServiceId, ServiceSpec, Version};
+
+use super::refusal::to_control_error;
+use super::{documents, ingress, lookup, networks, secrets, services};
+use crate::orchestrator::release::Cause;
+use crate::store::{Change, Group, Kind, State};
+
+/// The changes of an action. They remove the documents that it consumes, so it takes effect once.
+pub fn admit(action: Action, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+    let mut group = changes(action.step, state, rng)?;
+    let removals = action.consumes.iter().map(|id| Change::Delete { kind: Kind::Document, id: id.0, if_version: 0 });
+    group.changes.extend(removals);
+    Ok(group)
+}
+
+fn changes(step: Step, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+    Ok(Group::of(match step {
+        Step::CreateService(spec) => services::create(ServiceId::random(rng), spec, Cause::Change, state)?,
+        Step::UpdateService(id, at, spec) => return update(Cause::Change, (id, at), spec, state),
+        Step::RestoreService { present, spec, has_completed } => {
+            let cause = Cause::Rollback { has_completed };
+            match present {
+                Some(present) => return update(cause, present, spec, state),
+                None => services::create(ServiceId::random(rng), spec, cause, state)?,
+            }
+        }
+        Step::RemoveService(id) => return Ok(services::remove(&*services::find(state, &id.to_string())?, state)),
+        Step::HandOverPorts { from, to } => return hand_over(&from, to, state, rng),
+        Step::CreateNetwork(spec) if spec.ingress => {
+            return ingress::creation(state, NetworkId::random(rng), &spec);
+        }
+        Step::CreateNetwork(spec) => networks::create(NetworkId::random(rng), spec, state)?,
+        Step::RemoveNetwork(id) => match ingress::removal(state, &id.to_string())? {
+            Some(removal) => return Ok(removal),
+            None => networks::remove(&*networks::find(state, &id.to_string())?),
+        },
+        Step::CreateSecret(spec) => secrets::create_secret(SecretId::random(rng), spec)?,
+        Step::CreateConfig(spec) => secrets::create_config(ConfigId::random(rng), spec)?,
+        Step::RemoveSecret(id) => Change::delete(&*lookup::find(state.secrets(), "secret", &id.to_string(), |_| true)?),
+        Step::RemoveConfig(id) => Change::delete(&*lookup::find(state.configs(), "config", &id.to_string(), |_| true)?),
+        Step::RemoveDocument(id, at) => {
+            check_version(id, at, state)?;
+            documents::remove(id, at, state)?
+        }
+        Step::Put(draft) => {
+            let document = draft.with_id(rng);
+            check_version(document.id, document.meta.version, state)?;
+            documents::put(&document, state)?
+        }
+    }))
+}
+
+fn update(
+    cause: Cause,
+    (id, at): (ServiceId, Version),
+    spec: ServiceSpec,
+    state: &State,
+) -> Result<Group, ControlError> {
+    let old = services::find(state, &id.to_string())?;
+    if old.meta.version != at {
+        return Err(ControlError::OutOfSequence);
+    }
+    services::update(Some(cause), &old, ServiceUpdate::new(at, spec), state)
+}
+
+/// A step that was planned on an earlier version of a document is not tried again: it needs a new plan.
+fn check_version(id: DocumentId, at: Version, state: &State) -> Result<(), ControlError> {
+    let has_changed = at.0 != 0 && state.documents().get(id).is_some_and(|stored| stored.meta.version != at);
+    if has_changed { Err(ControlError::OutOfSequence) } else { Ok(()) }
+}
+
+/// A service that cannot take its ports does not delay the removals. Its own step reports the reason later.
+fn hand_over(
+    from: &[ServiceId],
+    to: Vec<ServiceSpec>,
+    state: &State,
+    rng: &mut dyn RngCore,
+) -> Result<Group, ControlError> {
+    let present = from.iter().filter_map(|id| state.services().get(*id));
+    let mut changes = Vec::from_iter(present.flat_map(|old| services::remove(old, state).changes));
+    let freed = state.after(changes.clone().into()).map_err(to_control_error)?;
+    let inherit = |spec| services::inherit_ports(ServiceId::random(rng), spec, &freed).ok();
+    changes.extend(to.into_iter().filter_map(inherit));
+    Ok(changes.into())
+}

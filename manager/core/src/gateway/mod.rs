@@ -1,0 +1,118 @@
+//! The managers' part of the gateway: what nodes are sent for it, and when its hosts need certificates.
+
+pub mod dns;
+pub mod orders;
+pub mod pem;
+pub mod renewal;
+mod secrets;
+pub mod status;
+#[cfg(test)]
+mod tests;
+pub mod way_in;
+
+use std::sync::Arc;
+
+use skep_proto::labels::DOCUMENT_LABEL;
+use skep_proto::model::constraint;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
+use skep_proto::model::route::{self, Route, Tls};
+use skep_proto::model::{Node, ServiceSpec, autoscale, canary::CanaryRules};
+
+use self::secrets::{MAX_SECRET, Secrets};
+use crate::store::State;
+
+/// Checks what the routes, the autoscaling and the canary of a service need from the cluster.
+///
+/// # Errors
+/// A text that says what to do.
+pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
+    route::check(spec)?;
+    let labels = &spec.annotations.labels;
+    if route::has_any(labels) || autoscale::has_any(labels) || CanaryRules::of(spec).is_some() {
+        check_managers(state)?;
+    }
+    if route::has_any(labels) && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
+        return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
+    }
+    let routes = route::of(labels);
+    check_filters_version(spec, &routes, state)?;
+    // The planner of Kubernetes objects does not choose its Secrets, and a route must not stop a workload. The gateway
+    // keeps such a route closed.
+    let checked = if labels.contains_key(DOCUMENT_LABEL) { Vec::new() } else { routes };
+    // A service keeps a wildcard that it has when the settings change, so that it can still be updated.
+    let is_new = |route: &Route| !state.routes_of(&route.host).iter().any(|(known, _)| known.needs_dns());
+    let lacks_dns =
+        |route: &&Route| route.needs_dns() && state.gateway().dns_for(&route.host).is_none() && is_new(route);
+    if let Some(route) = checked.iter().find(lacks_dns) {
+        return Err(explain_missing_dns(&route.host));
+    }
+    let mut secrets = Secrets::new(state);
+    checked.iter().try_for_each(|route| secrets.check_certificate(&route.tls).and(secrets.check_users(route)))
+}
+
+/// # Errors
+/// A text that names the setting.
+pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), String> {
+    check_managers(state)?;
+    let GatewaySettings {
+        http_port, https_port, nodes, trusted_proxies, acme_directory, acme_email, acme_root, ..
+    } = settings;
+    nodes.iter().try_for_each(|text| constraint::parse(text).map(drop)).map_err(|error| error.to_string())?;
+    settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
+    way_in::check(settings, state)?;
+    let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    Err(match () {
+        () if *http_port == 0 || *https_port == 0 || http_port == https_port => {
+            "the gateway needs two different ports from 1 to 65535"
+        }
+        () if settings.proxy_protocol && trusted_proxies.is_empty() => {
+            "only trusted proxies may use the PROXY protocol: name them with --trusted-proxy"
+        }
+        () if nodes.len().max(trusted_proxies.len()) > 1000 => "at most 1000 constraints and proxies are allowed",
+        () if !acme_directory.starts_with("https://") || !is_word(acme_directory) => {
+            "the ACME directory is an https URL"
+        }
+        () if !(is_word(acme_email) && (acme_email.is_empty() || acme_email.contains('@'))) => {
+            "the e-mail address is like ops@example.com"
+        }
+        () if !is_word(&settings.acme_profile) => "the ACME profile is one word, like tlsserver",
+        () if acme_root.len() > MAX_SECRET || !(acme_root.is_empty() || pem::validity(acme_root).is_some()) => {
+            "the ACME root is a certificate in the format PEM"
+        }
+        () => return Ok(()),
+    }
+    .into())
+}
+
+/// The certificate that a host's routes ask for.
+pub fn source(state: &State, host: &str) -> Tls {
+    let routes = if state.has_routes() { state.routes_of(host) } else { Vec::new() };
+    routes.into_iter().map(|(route, _)| &route.tls).max().cloned().unwrap_or(Tls::None)
+}
+
+/// A node of an earlier release runs no gateway while a route has later options ([`orders::settings`]). So the first such
+/// route is refused while that would end one.
+fn check_filters_version(spec: &ServiceSpec, routes: &[Route], state: &State) -> Result<(), String> {
+    let Some(route) = routes.iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
+    let stored = state.services().named(&spec.annotations.name).map(|own| state.service_routes(own.id));
+    if stored.is_some_and(|stored| stored.served == routes) {
+        return Ok(());
+    }
+    let is_earlier = |node: &&Arc<Node>| !node.supports(Feature::RouteFilters);
+    let serving = state.nodes().values().filter(is_earlier).filter(|node| orders::is_chosen(state, node));
+    let serving = serving.filter(|_| !orders::needs_filters_version(state));
+    state.managers().filter(is_earlier).chain(serving).next().map_or(Ok(()), |node| {
+        Err(format!(
+            "the route {} has an option or a wildcard certificate that the release on node {} lacks: upgrade the node \
+             first",
+            route.address(),
+            node.description.hostname
+        ))
+    })
+}
+
+fn check_managers(state: &State) -> Result<(), String> {
+    let text = "a manager runs a release without routes, autoscaling and canaries: upgrade all managers first";
+    if !state.supports(Feature::Gateway) { Err(text.into()) } else { Ok(()) }
+}

@@ -1,0 +1,324 @@
+//! Decides which tasks a service has: as many as are wanted, of the spec in force, and replaced when they end.
+//!
+//! [`plan`] decides for one service. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts
+//! as a slot of a global service. The number of slots, and how fast an update proceeds, is decided over all slots
+//! (`replicated`, `global`, [`job`], `update`, and `paced` for the workloads of Kubernetes).
+
+pub mod departure;
+pub mod dependency;
+mod global;
+pub mod in_place;
+pub mod irreplaceable;
+pub mod job;
+mod members;
+mod paced;
+pub mod rebalance;
+pub mod release;
+mod replicated;
+pub mod restart;
+pub mod revision;
+pub mod rollout;
+pub mod slot;
+#[cfg(test)]
+mod tests;
+mod update;
+mod update_failure;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_proto::labels::REBALANCE_LABEL;
+use skep_proto::model::service::{UpdateOrder, UpdateState};
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Service, ServiceMode, TaskSpec, TaskState, Timestamp};
+use slot::Slot;
+pub(crate) use update::roll_back;
+
+use crate::placement::eviction::{MustMove, must_move};
+use crate::placement::filter::takes_tasks;
+use crate::placement::{budget, mounts};
+use crate::reconcile::{Env, Plan, Planner};
+use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, TaskRow, Touched};
+
+/// The planner. Its key is a service.
+#[derive(Debug, Default)]
+pub struct Orchestrator {
+    /// Services that wait for others or follow them, or may wait for a budget: a change of any service or document may concern them.
+    waiting: BTreeSet<u32>,
+}
+
+impl Planner for Orchestrator {
+    type Key = u32;
+    const NAME: &'static str = "orchestrator";
+
+    fn keys(&self, state: &State) -> Vec<u32> {
+        state.services().iter().map(|(reference, _)| reference.handle()).collect()
+    }
+
+    fn touched(&self, touched: &Touched, state: &State) -> Vec<u32> {
+        let services = touched.objects.iter().filter(|o| o.kind == Kind::Service).map(|o| o.handle);
+        let mut keys: Vec<u32> = services.chain(touched.tasks.iter().filter_map(|t| t.service)).collect();
+        if !keys.is_empty() || touched.objects.iter().any(|o| o.kind == Kind::Document) {
+            keys.extend(&self.waiting);
+        }
+        let nodes: BTreeSet<u32> = touched.objects.iter().filter(|o| o.kind == Kind::Node).map(|o| o.handle).collect();
+        if !nodes.is_empty() {
+            keys.extend(services_on(state, &nodes));
+        }
+        let volumes = touched.objects.iter().filter(|o| o.kind == Kind::ClusterVolume);
+        let records = volumes.filter_map(|o| state.volumes().at(o.handle)).filter(|record| record.epoch > 0);
+        let users =
+            records.flat_map(|record| state.nodes().reference(record.owner)).flat_map(|n| state.rows_on_node(n));
+        keys.extend(users.filter_map(|(_, row)| Some(row.service?.handle())));
+        keys
+    }
+
+    fn plan(&mut self, state: &State, key: u32, env: &mut Env<'_>) -> Plan {
+        let is_draining =
+            |id| state.services().reference(id).is_some_and(|service| budget::is_draining(state, service));
+        let waits = state.services().at(key).is_some_and(|service| {
+            dependency::waits(state, service) || is_draining(service.id) || service.spec.task.shared_network().is_some()
+        });
+        if waits {
+            self.waiting.insert(key);
+        } else {
+            self.waiting.remove(&key);
+        }
+        plan(state, key, env)
+    }
+
+    /// As a paused update, which clients and findings show.
+    fn report(&self, state: &State, key: u32, defect: &str) -> Vec<Group> {
+        let message = format!("update paused: the orchestrator failed, which is a defect of skep: {defect}");
+        let is_new = |service: &&Arc<Service>| service.update_status.as_ref().is_none_or(|old| old.message != message);
+        let service = state.services().at(key).filter(is_new);
+        Vec::from_iter(service.map(|s| update::set_status(s, UpdateState::Paused, &message, state.now(), None)))
+    }
+}
+
+/// Services that a change of these nodes may concern: those with tasks there, and those that may get one there although
+/// none waits. The tasks of a removed node are touched themselves.
+fn services_on(state: &State, nodes: &BTreeSet<u32>) -> Vec<u32> {
+    let follows_nodes = |service: &Service| {
+        matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
+            || service.spec.annotations.labels.contains_key(REBALANCE_LABEL)
+    };
+    let following = state.services().iter().filter(|(_, s)| follows_nodes(s)).map(|(reference, _)| reference.handle());
+    let nodes = nodes.iter().filter_map(|handle| state.nodes().reference(state.nodes().at(*handle)?.id));
+    let there = nodes.flat_map(|node| state.rows_on_node(node)).filter_map(|(_, row)| Some(row.service?.handle()));
+    following.chain(there).collect()
+}
+
+/// One service to plan.
+pub(crate) struct Input<'a> {
+    pub state: &'a State,
+    pub reference: ServiceRef,
+    pub service: &'a Service,
+    /// Its tasks must not start yet, because it waits for another service.
+    pub waits: bool,
+    /// `service` has the previous spec, because the one in force is held. It must not be written, or updated to.
+    pub is_previous: bool,
+    /// No task of the spec in force may start yet ([`update::awaits_old_tasks`]).
+    pub recreates: bool,
+    /// See [`revision::stalled_at`].
+    pub stalled_at: Option<u64>,
+}
+
+/// Plans the service with that handle.
+pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
+    let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
+    let Some((service, reference)) = found else { return Plan::default() };
+    let mut input = Input::new(state, reference, service);
+    if service.pending_delete {
+        return remove_all(&input);
+    }
+    if service.release.is_some_and(|release| release.has_completed) {
+        let rows = state.rows_of_service(reference);
+        let groups = rows.filter_map(|(handle, row)| remove(handle, row)).map(Group::of).collect();
+        return Plan { groups, recheck_at: None };
+    }
+    let is_held = release::is_held(state, service);
+    let mut plan = release::plan(&input, is_held, env);
+    if !plan.groups.is_empty() {
+        return plan;
+    }
+    let previous = service.previous.as_ref().filter(|_| is_held && service.release.is_some());
+    let previous = previous.filter(|_| !service.spec.mode.is_job());
+    match previous.and_then(|previous| state.spec(reference, previous.spec_version)) {
+        // A one-off that a rollback has restored must not run now.
+        Some(previous) if previous.tasks == 0 && !is_always_restarted(&previous.task) => return plan,
+        Some(previous) => input = Input { service: &previous.service, is_previous: true, ..input },
+        None if service.release.is_some_and(|release| release.pre_deploy.is_some()) => return plan,
+        None => {}
+    }
+    input.waits = (is_held && !input.is_previous) || input.delays_restart(env.now, &mut plan);
+    input.recreates = update::awaits_old_tasks(&input);
+    input.stalled_at = revision::stalled_at(&input);
+    let of_tasks = match service.spec.mode {
+        ServiceMode::Replicated { replicas } => replicated::plan(&input, replicas, env),
+        ServiceMode::Global => global::plan(&input, env),
+        ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => job::plan(&input, env),
+    };
+    of_tasks.recheck_at.into_iter().for_each(|at| plan.recheck(at));
+    Plan { groups: of_tasks.groups, ..plan }
+}
+
+fn is_always_restarted(task: &TaskSpec) -> bool {
+    task.restart.as_ref().is_none_or(|policy| policy.condition == RestartCondition::Any)
+}
+
+/// Removes the tasks of a removed service, then its record.
+fn remove_all(input: &Input<'_>) -> Plan {
+    let rows: Vec<(u32, &TaskRow)> = input.state.rows_of_service(input.reference).collect();
+    let groups = if rows.is_empty() {
+        vec![Group::of(Change::delete(input.service))]
+    } else {
+        rows.into_iter().filter_map(|(handle, row)| remove(handle, row)).map(Group::of).collect()
+    };
+    Plan { groups, recheck_at: None }
+}
+
+/// Sets the desired state of a task to remove.
+pub(crate) fn remove(handle: u32, row: &TaskRow) -> Option<Change> {
+    desire(handle, row, TaskState::Remove)
+}
+
+/// Changes the desired state of a task, unless it has that state or a later one.
+pub(crate) fn desire(handle: u32, row: &TaskRow, to: TaskState) -> Option<Change> {
+    (row.desired < to).then(|| Change::Desire { task: row.reference(handle), if_version: row.version, to })
+}
+
+/// A task to be created.
+pub(crate) struct Creation {
+    slot: u32,
+    node: Option<NodeRef>,
+    start: Start,
+    restarts: Vec<u64>,
+}
+
+/// When a new task may start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// As soon as it is prepared.
+    Now,
+    /// Not before this time, in milliseconds.
+    At(u64),
+    /// When the other tasks of its slot have stopped.
+    AfterOthers,
+}
+
+impl Start {
+    /// At a time that may have passed or be absent.
+    pub(crate) fn not_before(at: Option<Timestamp>, now: Timestamp) -> Self {
+        at.filter(|at| *at > now).map_or(Self::Now, |at| Self::At(at.0))
+    }
+}
+
+impl Creation {
+    /// In a numbered slot; the scheduler chooses the node.
+    pub(crate) fn in_slot(slot: u32, start: Start, restarts: Vec<u64>) -> Self {
+        Self { slot, node: None, start, restarts }
+    }
+
+    /// For a global service, on this node.
+    pub(crate) fn on_node(node: NodeRef, start: Start, restarts: Vec<u64>) -> Self {
+        Self { slot: 0, node: Some(node), start, restarts }
+    }
+}
+
+impl<'a> Input<'a> {
+    fn new(state: &'a State, reference: ServiceRef, service: &'a Service) -> Self {
+        Self { state, reference, service, waits: false, is_previous: false, recreates: false, stalled_at: None }
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (u32, &'a TaskRow)> {
+        self.state.rows_of_service(self.reference).filter(|(_, row)| !row.is_step())
+    }
+
+    /// Whether tasks of a cleared spec still wait for dependencies.
+    fn delays_restart(&self, now: Timestamp, plan: &mut Plan) -> bool {
+        if !dependency::delays_restart(self.state, self.service, now) {
+            return false;
+        }
+        let rows = self.state.rows_of_service(self.reference).map(|(_, row)| row);
+        let since = rows.filter(|row| row.is_live() && row.desired == TaskState::Ready).map(|row| row.created_ms).min();
+        let until = since.map(|since| Timestamp(since).after(dependency::RESTART_WAIT));
+        until.into_iter().filter(|until| *until > now).for_each(|until| plan.recheck(until));
+        until.is_none_or(|until| until > now)
+    }
+
+    pub(crate) fn create(&self, creation: Creation, env: &mut Env<'_>) -> Change {
+        self.create_of(self.service.spec_version, creation, env)
+    }
+
+    /// Creates a task that gets the ordinary requests, in place of those of the slot.
+    pub(crate) fn create_serving(&self, slot: &Slot<'_>, creation: Creation, env: &mut Env<'_>) -> Change {
+        let version = self.stable_version().unwrap_or_else(|| revision::of_replacement(self, slot, creation.slot));
+        self.create_after(slot, version, creation, env)
+    }
+
+    /// Creates the next task of a slot. Failures of an earlier spec neither delay the one in force nor count against it.
+    fn create_after(&self, slot: &Slot<'_>, version: u64, mut creation: Creation, env: &mut Env<'_>) -> Change {
+        if version == self.service.spec_version && slot.is_outdated(self.service) {
+            creation.restarts.clear();
+            if matches!(creation.start, Start::At(_)) {
+                creation.start = Start::Now;
+            }
+        }
+        self.create_of(version, creation, env)
+    }
+
+    fn stable_version(&self) -> Option<u64> {
+        let stable = self.service.canary.filter(|_| !self.is_previous)?.stable;
+        self.state.spec(self.reference, stable).map(|_| stable)
+    }
+
+    fn create_of(&self, spec_version: u64, creation: Creation, env: &mut Env<'_>) -> Change {
+        let Creation { slot, node, start, restarts } = creation;
+        let (desired, start_ms) = match start {
+            // Any time that has passed: the task starts when the dependencies hold.
+            Start::Now if self.waits || self.recreates => (TaskState::Ready, env.now.0.max(1)),
+            Start::Now => (TaskState::Running, 0),
+            Start::At(at) => (TaskState::Ready, at),
+            Start::AfterOthers => (TaskState::Ready, 0),
+        };
+        Change::CreateTask {
+            id: env.task_id(),
+            service: self.reference,
+            spec_version,
+            slot,
+            node,
+            desired,
+            start_ms,
+            restarts,
+            after: self.state.newest_in_slot(self.reference, node.map_or(slot, Reference::handle)),
+        }
+    }
+
+    /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume or have one address.
+    /// Services in the network namespace of the old task move only when that has ended, and may be the ones that listen.
+    pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
+        // A task that still waits for a node would start together with its replacement.
+        let stops_first = wanted == UpdateOrder::StopFirst
+            || slot.tasks().any(|(_, row)| !row.is_dead() && self.conflicts(row))
+            || update_failure::in_network_of(self.state, self.service).next().is_some();
+        if stops_first { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst }
+    }
+
+    fn conflicts(&self, row: &TaskRow) -> bool {
+        self.state.spec_of(row).is_some_and(|old| old.task.has_fixed_address())
+            || mounts::conflicts(self.state, self.service, &self.service.spec.task, row.slot, row)
+    }
+
+    /// Starts prepared tasks of a slot that may start, and plans again when the next one is due.
+    pub(crate) fn start_ready(&self, slot: &Slot<'_>, env: &Env<'_>, plan: &mut Plan) {
+        if self.waits || self.recreates {
+            return;
+        }
+        let (starts, next) = slot.start_ready(self.state, env.now);
+        plan.groups.extend(starts.into_iter().map(Group::of));
+        if let Some(at) = next {
+            plan.recheck(at);
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Keys to plan again for a reason that is not in the store.
+
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Poll, Waker};
+
+/// The keys, and the one runner that waits for them.
+pub struct Wakes<K>(Mutex<(BTreeSet<K>, Option<Waker>)>);
+
+impl<K> Default for Wakes<K> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<K: Ord> Wakes<K> {
+    pub fn wake(&self, key: K) {
+        let (keys, waker) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        keys.insert(key);
+        waker.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// # Cancel safety
+    /// Safe.
+    pub fn take(&self) -> impl Future<Output = BTreeSet<K>> {
+        poll_fn(|context| {
+            let (keys, waker) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if keys.is_empty() {
+                *waker = Some(context.waker().clone());
+                return Poll::Pending;
+            }
+            Poll::Ready(std::mem::take(keys))
+        })
+    }
+}

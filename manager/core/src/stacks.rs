@@ -1,0 +1,115 @@
+//! Settles a stack: plans, executes the steps, and plans again. The leader, a dry run and the tests all use [`settle`],
+//! and differ only in the [`Executor`].
+
+use std::mem::discriminant;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use skep_cluster::ControlError;
+use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, Step};
+use skep_proto::model::Timestamp;
+
+/// Pause after a plan of which no step succeeded.
+const RETRY: Duration = Duration::from_secs(2);
+/// Consecutive plans in one round. Each may need objects that the previous one created.
+const MAX_PLANS: usize = 8;
+
+/// One stack with its planner, and the state in which its steps take effect. Only the leader's futures ever wait.
+pub trait Executor {
+    /// Of the latest version of the state.
+    fn index(&self) -> u64;
+
+    fn now(&self) -> Timestamp;
+
+    /// `None` if the planner has a defect.
+    fn plan(&mut self) -> impl Future<Output = Option<StackPlan>>;
+
+    /// The steps that show these failures to users.
+    fn report(&mut self, failures: Vec<Failure>) -> impl Future<Output = Vec<Action>>;
+
+    /// Executes steps that do not depend on each other, in any order. Returns the outcome of each.
+    fn execute(
+        &mut self,
+        actions: Vec<Action>,
+        resolve: Resolve,
+        author: Option<Arc<str>>,
+    ) -> impl Future<Output = Vec<Result<(), Failure>>>;
+}
+
+/// Plans and executes while that makes progress. Returns when to plan again without a change.
+pub async fn settle(executor: &mut impl Executor) -> Option<Timestamp> {
+    let mut may_be_outdated = true;
+    for _ in 0..MAX_PLANS {
+        let planned = executor.index();
+        let plan = match executor.plan().await {
+            Some(plan) if plan.actions.is_empty() => return plan.recheck_at,
+            Some(plan) => plan,
+            // The other stacks continue. This one is planned again when it changes.
+            None => {
+                let error = ControlError::FailedPrecondition("it cannot be planned: see the leader's log".into());
+                report(executor, vec![Failure { concerns: None, error }]).await;
+                return None;
+            }
+        };
+        // A refusal is reported only when nothing else succeeds: another step may remove its cause.
+        if let Err(failures) = execute(executor, plan).await {
+            // Another stack may have taken a port meanwhile, which the next plan does without.
+            if std::mem::take(&mut may_be_outdated) && executor.index() != planned {
+                continue;
+            }
+            report(executor, failures).await;
+            return Some(executor.now().after(RETRY));
+        }
+    }
+    Some(executor.now())
+}
+
+/// [`settle`] for a state in memory, without a pause for other stacks.
+pub(crate) fn settle_at_once(executor: &mut impl Executor) -> Option<Timestamp> {
+    loop {
+        let Poll::Ready(next) = pin!(settle(executor)).poll(&mut Context::from_waker(Waker::noop())) else {
+            unreachable!("a state in memory waits for nothing")
+        };
+        if next != Some(executor.now()) {
+            return next;
+        }
+    }
+}
+
+async fn report(executor: &mut impl Executor, failures: Vec<Failure>) {
+    let actions = executor.report(failures).await;
+    // If this is refused, the next attempt reports it again.
+    let _ = execute(executor, StackPlan { actions, ..StackPlan::default() }).await;
+}
+
+/// Fails if no step succeeds, with the refusals that another attempt would get too.
+async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Vec<Failure>> {
+    let StackPlan { actions, resolve, author, .. } = plan;
+    let (mut has_progress, mut failures) = (false, Vec::new());
+    let mut actions = actions.into_iter().peekable();
+    while let Some(first) = actions.next() {
+        let mut together = vec![first];
+        while let Some(next) = actions.next_if(|next| are_independent(&together[0].step, &next.step)) {
+            together.push(next);
+        }
+        for outcome in executor.execute(together, resolve, author.clone()).await {
+            has_progress |= outcome.is_ok();
+            failures.extend(outcome.err().filter(|failure| !is_transient(&failure.error)));
+        }
+    }
+    if has_progress { Ok(()) } else { Err(failures) }
+}
+
+/// Whether two neighbouring steps may run at the same time. A network's subnets are checked against those that earlier
+/// ones were given.
+fn are_independent(a: &Step, b: &Step) -> bool {
+    let is_service =
+        |step: &Step| matches!(step, Step::CreateService(_) | Step::UpdateService(..) | Step::RestoreService { .. });
+    (is_service(a) && is_service(b)) || (discriminant(a) == discriminant(b) && !matches!(a, Step::CreateNetwork(_)))
+}
+
+fn is_transient(error: &ControlError) -> bool {
+    matches!(error, ControlError::NoLeader | ControlError::Timeout | ControlError::OutOfSequence)
+}

@@ -1,0 +1,44 @@
+//! The replicated state: one value with structural sharing, changed only by entries of the log.
+//!
+//! [`State::apply`] is its only writer. It is deterministic and never fails: a change that is not possible returns a
+//! [`Refusal`].
+
+mod addresses;
+mod apply;
+mod attach;
+pub mod claims;
+pub mod codec;
+mod derived;
+mod digest;
+mod document_log;
+mod entry;
+mod node_index;
+mod pods;
+mod put;
+mod refs;
+mod removed;
+mod routes;
+mod row;
+mod rows;
+pub mod snapshot;
+mod spec;
+mod state;
+mod status;
+mod table;
+#[cfg(test)]
+mod tests;
+mod touched;
+
+pub use derived::{NodeLoad, ServiceCount};
+pub use entry::{
+    Change, DecodeError, Entry, FORMAT, Group, INGRESS, Kind, MAX_ENTRY_BYTES, MAX_ENTRY_CHANGES, NodeReason, Outcome,
+    Refusal,
+};
+pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};
+pub use routes::gateway_conflict;
+pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
+pub use spec::{SharedSpec, host_ports, same_tasks};
+pub use state::State;
+pub use status::{Code, Codes, Explanation};
+pub use table::{Matching, Object, RawId, Table};
+pub use touched::{Changes, Ring, Touched, TouchedObject, TouchedTask};

@@ -1,0 +1,131 @@
+//! An automatic failover happens exactly if a task runs afterwards that otherwise would not.
+
+use skep_proto::model::TaskState;
+use skep_proto::model::task::Reservations;
+
+use super::*;
+use crate::reconcile::Planner;
+use crate::store::{Touched, TouchedTask};
+use crate::volumes::protection::Protector;
+
+fn is_failing_over(world: &World) -> bool {
+    world.record().recovery.is_some()
+}
+
+fn complete(world: &mut World, node: &str) {
+    world.is_fenced(node, MINUTE);
+    world.has_sealed(node, &["data"]);
+}
+
+#[test]
+fn the_volume_of_a_stopped_service_waits_for_its_node() {
+    let (mut world, id) = database(AUTO);
+    world.scale(id, 0);
+    world.set_state("n1", NodeState::Down);
+    world.pass(MINUTE);
+    assert!(!is_failing_over(&world));
+    world.set_state("n1", NodeState::Ready);
+    world.scale(id, 1);
+    assert_eq!(world.homes(id), ["n1"]);
+}
+
+#[test]
+fn a_failover_begins_when_the_service_starts_and_is_withdrawn_when_it_stops() {
+    let (mut world, id) = database(AUTO);
+    world.scale(id, 0);
+    world.set_state("n1", NodeState::Down);
+    world.scale(id, 1);
+    assert!(is_failing_over(&world));
+    world.scale(id, 0);
+    assert_eq!((world.record().recovery, world.record().recovery_failure), (None, None));
+    world.scale(id, 1);
+    complete(&mut world, "n2");
+    assert_eq!(world.homes(id), ["n2"]);
+}
+
+#[test]
+fn a_service_that_has_never_run_with_the_volume_counts() {
+    let (mut world, id) = database(AUTO);
+    world.scale(id, 0);
+    world.set_state("n1", NodeState::Down);
+    let next = world.deploy("next", 1, mount("data", None));
+    complete(&mut world, "n2");
+    assert_eq!(world.homes(next), ["n2"]);
+}
+
+#[test]
+fn a_failover_waits_for_room_on_the_standby() {
+    let reserve = |spec: &mut ServiceSpec| {
+        spec.task.resources.reservations = Some(Reservations { nano_cpus: 3_000_000_000, ..Reservations::default() });
+    };
+    let mut world = world();
+    let id = world.deploy("db", 1, |spec| {
+        labelled("data", AUTO)(spec);
+        reserve(spec);
+    });
+    let other = world.deploy("other", 2, reserve);
+    world.set_state("n1", NodeState::Down);
+    world.pass(MINUTE);
+    assert!(!is_failing_over(&world));
+    world.scale(other, 0);
+    complete(&mut world, "n2");
+    assert_eq!(world.homes(id), ["n2"]);
+}
+
+#[test]
+fn the_planner_follows_tasks_only_while_a_leased_volume_is_unavailable() {
+    let (mut world, _) = database(AUTO);
+    let mut planner = Protector::new(std::sync::Arc::new(|_| Duration::ZERO));
+    for (state, is_woken) in [(NodeState::Ready, false), (NodeState::Down, true)] {
+        world.set_state("n1", state);
+        planner.plan(&world.view(), (), &mut Env { now: world.now, rng: &mut rand::rng() });
+        let tasks = vec![TouchedTask { handle: 0, service: None, old_node: None, new_node: None }];
+        let touched = Touched { tasks, ..Touched::default() };
+        assert_eq!(!planner.touched(&touched, &world.view()).is_empty(), is_woken);
+    }
+}
+
+#[test]
+fn a_standby_that_can_run_the_task_is_preferred_to_a_newer_one() {
+    let (mut world, _) = database("skep.standby=2;skep.failover=auto");
+    world.set_availability("n2", Availability::Pause);
+    world.set_state("n1", NodeState::Down);
+    world.is_fenced("n2", MINUTE);
+    world.is_fenced("n3", 2 * MINUTE);
+    assert_eq!(world.record().recovery.unwrap().to, Some(world.named("n3")));
+}
+
+#[test]
+fn a_node_that_is_up_without_its_disk_is_failed_over_from() {
+    let (mut world, id) = database(AUTO);
+    world.update_node(world.named("n1"), |node| node.description.local_volumes.clear());
+    world.end(&world.running(id)[0], TaskState::Failed, "x");
+    world.settle();
+    assert!(!is_failing_over(&world), "its list may be older than the record");
+    world.pass(MINUTE);
+    complete(&mut world, "n2");
+    assert_eq!(world.homes(id), ["n2"]);
+}
+
+#[test]
+fn the_volume_of_a_plain_container_gets_a_standby_but_no_automatic_failover() {
+    let mut world = world();
+    world.create_volume(world.named("n1"), "data");
+    assert_eq!(world.set(AUTO), Err(ProtectionError::NoService("data".into())));
+    world.set("skep.standby=1").unwrap();
+    assert_eq!(world.standbys(), ["n2"]);
+}
+
+#[test]
+fn a_pod_that_a_taint_evicts_takes_its_volume_along() {
+    let mut world = world();
+    let id = world.deploy("db", 1, |spec| {
+        mount("data", None)(spec);
+        crate::world::pods::details(spec);
+    });
+    world.update_node(world.named("n1"), |node| {
+        node.spec.annotations.labels.insert("io.skep.taint.NoExecute/repair".into(), String::new());
+    });
+    world.finish_moves();
+    assert_eq!(world.homes(id), ["n2"]);
+}

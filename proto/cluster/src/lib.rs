@@ -1,0 +1,12 @@
+//! The cluster as planners and APIs see it: one version of its [`state`], the changes that can be asked of it, and the
+//! errors with which it refuses them. Nothing here waits or does I/O.
+
+pub mod admission;
+mod error;
+pub mod exposure;
+pub mod protection;
+pub mod stack_storage;
+pub mod stacks;
+pub mod state;
+
+pub use error::ControlError;

@@ -1,0 +1,233 @@
+//! The cluster's state as one consistent version.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_proto::model::document::{Kind, Unreadable};
+use skep_proto::model::feature::Feature;
+use skep_proto::model::image_transfer::LocalImages;
+use skep_proto::model::route::ServiceRoutes;
+use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::points::Points;
+use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::status::Rejections;
+use skep_proto::model::{
+    Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId, Service,
+    ServiceId, ServiceSpec, Task, TaskId, Timestamp, Version,
+};
+
+use crate::admission::{Review, Trial};
+
+/// One version of the state: immutable, cheap to keep for a while, read without locks. Objects that are being removed
+/// are left out, and so is the content of secrets.
+pub trait ClusterState: Send + Sync + 'static {
+    /// Raft index of the last change that this version contains.
+    fn index(&self) -> u64;
+    /// The cluster's time.
+    fn now(&self) -> Timestamp;
+    /// How far that is ahead of this manager's clock, because a leader's clock was.
+    fn ahead(&self) -> Duration {
+        Duration::ZERO
+    }
+    fn cluster(&self) -> Option<Arc<Cluster>>;
+    fn nodes(&self) -> Vec<Arc<Node>>;
+    fn node(&self, id: NodeId) -> Option<Arc<Node>>;
+    fn services(&self) -> Vec<Arc<Service>>;
+    fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
+    fn service_named(&self, name: &str) -> Option<Arc<Service>>;
+    /// The removed services whose tasks have not all ended.
+    fn services_being_removed(&self) -> Vec<Arc<Service>> {
+        Vec::new()
+    }
+    /// The number of nodes that would get a task of a global service now; 0 if that is not known.
+    fn nodes_for(&self, _: &Service) -> u64 {
+        0
+    }
+    /// A node for each group, as the scheduler sees it; fewer answers if that is not known.
+    fn fit(&self, _: &[ServiceGroup]) -> Vec<GroupFit> {
+        Vec::new()
+    }
+    /// A copy on which steps can be tried; `None` for a state that is no manager's.
+    fn trial(&self) -> Option<Box<dyn Trial>> {
+        None
+    }
+    /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
+    fn review(&self, _before: Option<&ServiceSpec>, _after: Option<&ServiceSpec>) -> Review {
+        Review::default()
+    }
+    /// The routes of one of its services.
+    fn routes_of(&self, service: &Service) -> Arc<ServiceRoutes> {
+        Arc::new(ServiceRoutes::of(&service.spec.annotations.labels))
+    }
+    /// Running and desired tasks of a service.
+    fn task_counts(&self, service: ServiceId) -> TaskCounts;
+    /// How far the tasks of a service's spec in force have come.
+    fn rollout(&self, _: &Service, _now: Timestamp) -> Rollout {
+        Rollout::default()
+    }
+
+    /// All tasks, those that have ended included.
+    fn tasks(&self) -> Vec<Task>;
+    /// Tasks of a service by slot, those that have ended included.
+    fn tasks_of(&self, service: ServiceId) -> Vec<Task>;
+    /// Two versions of the state in which this is the same have the same [`Self::tasks_of`], except for the ids of nodes
+    /// and networks that were removed in between. `None` if unknown.
+    fn tasks_revision(&self, _service: ServiceId) -> Option<TasksRevision> {
+        None
+    }
+    /// Tasks in one slot of a service, or of a global service (slot 0) on one node, those that have ended included.
+    fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task> {
+        let is_there = |task: &Task| task.slot == slot && (slot > 0 || task.node == node);
+        self.tasks_of(service).into_iter().filter(is_there).collect()
+    }
+    fn tasks_on(&self, node: NodeId) -> Vec<Task>;
+    fn task(&self, id: TaskId) -> Option<Task>;
+    /// Ids of tasks whose text starts with `prefix`.
+    fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId>;
+    /// Tasks that continue a pod ([`Task::restart`]) whose id starts with `prefix`.
+    fn restarted_tasks(&self, prefix: &str) -> Vec<TaskId> {
+        let is_restart = |task: &Task| task.restart.is_some_and(|pod| pod.first.to_string().starts_with(prefix));
+        self.tasks().iter().filter(|task| is_restart(task)).map(|task| task.id).collect()
+    }
+    fn networks(&self) -> Vec<Arc<Network>>;
+    fn network(&self, id: NetworkId) -> Option<Arc<Network>>;
+    /// Without content.
+    fn secrets(&self) -> Vec<Arc<Secret>>;
+    /// Whether a secret has this content.
+    fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool {
+        self.secrets().iter().any(|secret| secret.id == id && secret.spec.data.0 == content)
+    }
+    fn configs(&self) -> Vec<Arc<Config>>;
+    /// The records of the current copies of volumes.
+    fn volumes(&self) -> Vec<Arc<ClusterVolume>> {
+        Vec::new()
+    }
+    fn document(&self, path: &str) -> Option<Arc<Document>>;
+    /// An empty one if none is stored.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    fn stack(&self, name: &str) -> Result<Stack, Unreadable> {
+        self.document(&Stack::path(name)).map_or_else(|| Ok(Stack::new(name)), |stored| stored.read())
+    }
+
+    /// See [`Policy::in_force`].
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    fn policy(&self, stack: &str) -> Result<Option<Policy>, Unreadable> {
+        Policy::in_force(
+            self.document(&Stack::path(stack)).as_deref(),
+            self.document(&Policy::default_path()).as_deref(),
+        )
+    }
+    /// # Errors
+    /// [`Unreadable`].
+    fn points(&self, stack: &str) -> Result<Points, Unreadable> {
+        self.document(&Points::path(stack)).map_or_else(|| Ok(Points::default()), |stored| stored.read())
+    }
+    /// # Errors
+    /// [`Unreadable`].
+    fn local_images(&self) -> Result<LocalImages, Unreadable> {
+        self.document(&Kind::Images.path("", LocalImages::NAME))
+            .map_or_else(|| Ok(LocalImages::default()), |stored| stored.read())
+    }
+    /// Whether whichever manager leads has the feature.
+    fn managers_support(&self, feature: Feature) -> bool {
+        self.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
+    }
+
+    fn document_with(&self, id: DocumentId) -> Option<Arc<Document>> {
+        self.documents("").into_iter().find(|document| document.id == id)
+    }
+    /// Documents whose path starts with `prefix` (`pods/shop/`), sorted by path.
+    fn documents(&self, prefix: &str) -> Vec<Arc<Document>>;
+    /// Each change of a Kubernetes object after the version `index`, oldest first; `None` if they are no longer all known.
+    fn document_changes(&self, _index: u64) -> Option<Vec<DocumentChange>> {
+        None
+    }
+}
+
+/// One write or removal of a document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DocumentChange {
+    /// Changes of one Raft entry have the same.
+    pub version: u64,
+    pub before: Option<Arc<Document>>,
+    pub after: Option<Arc<Document>>,
+}
+
+impl DocumentChange {
+    /// The later of the two versions that exists.
+    pub fn document(&self) -> Option<&Arc<Document>> {
+        self.after.as_ref().or(self.before.as_ref())
+    }
+}
+
+/// Services that have to run on one node, with the specs that they are about to get.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceGroup {
+    pub services: Vec<ServiceSpec>,
+    /// Empty for any.
+    pub nodes: Vec<NodeId>,
+    pub preferred: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum GroupFit {
+    Node(NodeId),
+    /// No node of the cluster would take a task of this member, even alone.
+    NoNodeFor(String, Rejections),
+    NotTogether(Rejections),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct TaskCounts {
+    pub running: u64,
+    /// Tasks that the spec asks for.
+    pub desired: u64,
+    /// Completed tasks of a job's current iteration.
+    pub completed: u64,
+}
+
+/// See [`ClusterState::rollout`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Rollout {
+    /// Slots.
+    pub wanted: u64,
+    /// Slots whose task runs or has completed. Those of a job or a migration must have completed.
+    pub ready: u64,
+    /// When the last of them became ready.
+    pub ready_at: Timestamp,
+    /// The last change of a task that is not in a loop of restarts.
+    pub changed_at: Timestamp,
+    /// A task of this spec may have run its program, also on a node that is lost.
+    pub has_started: bool,
+    /// A task with data is alive, but late or unhealthy. It is left running.
+    pub may_be_converting: bool,
+    /// Something takes its time without an error: a pull, a start, a job, a migration, the move of a volume.
+    pub is_busy: bool,
+    /// The last failure of a slot that keeps failing.
+    pub looping_at: Option<Timestamp>,
+    /// The restart policy allows a slot no further attempt.
+    pub has_given_up: bool,
+    /// Tasks exit with 0, and are started again.
+    pub restarts_after_success: bool,
+    /// The newest failed task of this spec, unless its slot is ready.
+    pub failed: Option<TaskId>,
+    /// The newest failed task of any spec, and when it failed.
+    pub last_failure: Option<(Timestamp, TaskId)>,
+    /// A live task that is not ready.
+    pub waiting: Option<TaskId>,
+    /// A migration of an earlier spec, which is left to end.
+    pub earlier_migration: Option<TaskId>,
+}
+
+/// See [`ClusterState::tasks_revision`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TasksRevision {
+    pub service: Version,
+    pub tasks: u32,
+    /// The sum of the tasks' versions.
+    pub versions: u64,
+}

@@ -1,0 +1,168 @@
+//! The commands that begin a release. They read the files as the client does, and call the manager's real [`Stacks`].
+//!
+//! [`Stacks`]: skep_stack::Stacks
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use clap::Parser;
+use skep_manifest::{Disk, Input, Options};
+use skep_plan::{How, Prune};
+use skep_proto::model::stack::release::State;
+use skep_stack::{Answer, Request, Revision, StackError, Unattended};
+
+use crate::lock;
+use crate::program::duration;
+use crate::shell::{Output, STACK, Shell};
+
+/// The client's flags of the same names.
+#[derive(Parser)]
+#[allow(clippy::struct_excessive_bools, reason = "they are flags")]
+pub struct ApplyFlags {
+    revision: Option<u64>,
+    #[arg(short, default_value = "compose.yml")]
+    file: Vec<String>,
+    #[arg(short)]
+    quiet: bool,
+    #[arg(short)]
+    detach: bool,
+    #[arg(long)]
+    dry_run: bool,
+    #[arg(long)]
+    force: bool,
+    #[arg(long)]
+    prune: bool,
+    #[arg(long)]
+    no_prune: bool,
+    #[arg(long)]
+    accept_loss: Vec<String>,
+    #[arg(long)]
+    service: Vec<String>,
+    #[arg(long)]
+    profile: Vec<String>,
+    #[arg(long, default_value = "10m", value_parser = duration)]
+    timeout: Duration,
+}
+
+/// Where the wanted stack comes from. The maps are the variables of the command.
+pub enum Source {
+    Files(BTreeMap<String, String>),
+    /// The files as `docker stack deploy` reads them.
+    Swarm(BTreeMap<String, String>),
+    /// The files in a repository that the stack follows.
+    Commit,
+    Revision,
+}
+
+impl Shell {
+    pub async fn apply(&self, source: Source, flags: ApplyFlags) -> anyhow::Result<Output> {
+        let (revisions, mut output) = (self.stacks.revisions(STACK).await?, Vec::new());
+        let prune = match source {
+            _ if flags.prune => Prune::Labelled,
+            Source::Swarm(_) => Prune::Nothing,
+            _ if flags.no_prune => Prune::Nothing,
+            _ => Prune::Owned,
+        };
+        let request = match self.request(source, &flags, &revisions, &mut output) {
+            Ok(request) => request,
+            Err(why) => return Ok(vec![format!("error: {why}")]),
+        };
+        let (how, accepted_losses) = (How { force: flags.force, prune }, flags.accept_loss.iter().cloned().collect());
+        lock(&self.cluster.journal).clear();
+        let answer = match self.stacks.apply(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await
+        {
+            Ok(answer) => answer,
+            Err(StackError::Control(error)) => return Err(error.into()),
+            Err(error) => return Ok(vec![format!("error: {error}")]),
+        };
+        let Answer { text, warnings, refusals, accepted, .. } = answer;
+        output.extend((!flags.quiet && refusals.is_empty()).then_some(text));
+        output.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+        output.extend(refusals.iter().map(|refusal| format!("refused: {}", refusal.message)));
+        let Some(accepted) = accepted else { return Ok(output) };
+        if accepted.apply.is_some() {
+            let progress =
+                self.stacks.progress(STACK, accepted.apply, flags.timeout).await?.context("it has no record")?;
+            output.extend(progress.failures.iter().map(|failure| format!("incomplete: {failure}")));
+        }
+        if accepted.release.is_some() && !flags.detach {
+            output.extend(self.verdict(accepted.release, flags.timeout).await?);
+        }
+        Ok(output)
+    }
+
+    /// The error is one that the client would print.
+    fn request(
+        &self,
+        source: Source,
+        flags: &ApplyFlags,
+        revisions: &[Revision],
+        output: &mut Output,
+    ) -> Result<Request, String> {
+        let (is_swarm, is_commit) = (matches!(source, Source::Swarm(_)), matches!(source, Source::Commit));
+        let environment = match source {
+            Source::Files(variables) | Source::Swarm(variables) => variables,
+            Source::Commit => BTreeMap::new(),
+            Source::Revision => {
+                let numbered = |number| revisions.iter().find(|revision| revision.number == number);
+                let found = flags.revision.map_or_else(|| Revision::previous(revisions), numbered);
+                let (found, last) = found.zip(revisions.last()).ok_or("the stack has no such revision")?;
+                return Ok(Request::of_rollback(found, last));
+            }
+        };
+        let input = |name: &String| {
+            let text = self.files.get(name).ok_or_else(|| format!("there is no file {name}"))?.clone();
+            Ok(Input { name: name.clone(), text, directory: self.directory.clone() })
+        };
+        let inputs: Vec<Input> = flags.file.iter().map(input).collect::<Result<_, String>>()?;
+        let (directory, profiles) = (self.directory.clone(), flags.profile.clone());
+        let options =
+            Options { stack: Some(STACK.into()), directory, environment, profiles, is_swarm, ..Options::default() };
+        let mut stack = skep_manifest::read(&inputs, &options, self).map_err(|problems| problems.to_string())?;
+        if !flags.service.is_empty() {
+            stack.select(&flags.service)?;
+        }
+        stack
+            .checkout
+            .iter_mut()
+            .for_each(|checkout| (checkout.is_commit, checkout.is_pushed) = (is_commit, is_commit));
+        output.extend(stack.warnings.iter().map(|warning| format!("warning: {warning}")));
+        let request = Request::of(&stack, flags.file.join(", "), revisions.last());
+        Ok(Request { unattended: is_commit.then(Unattended::default), ..request })
+    }
+
+    /// Waits for the verdict on a release, or without a number on the last one.
+    pub async fn verdict(&self, number: Option<u64>, timeout: Duration) -> anyhow::Result<Output> {
+        let mut settled = self.cluster.settled.subscribe();
+        let deadline = tokio::time::Instant::now() + timeout;
+        let number = loop {
+            let all = self.stacks.releases(STACK).await?;
+            let release = all.iter().rfind(|one| number.is_none_or(|number| one.number == number));
+            let release = release.context("there is no release")?;
+            if !release.state.is_open() || tokio::time::timeout_at(deadline, settled.changed()).await.is_err() {
+                break release.number;
+            }
+        };
+        let status = self.stacks.release(STACK, number).await?;
+        let troubled = status.services.iter().filter(|one| !(one.is_ready() && one.trouble.is_empty()));
+        let troubled = troubled.map(|one| format!("service {}: {}", one.name, one.summary()));
+        Ok(match &status.state {
+            State::Succeeded => troubled.chain(["the release has succeeded".into()]).collect(),
+            State::Running | State::Undoing(_) => troubled.chain(["the release continues".into()]).collect(),
+            State::Superseded { by_revision, .. } => vec![format!("revision {by_revision} has replaced the release")],
+            State::Undone(failure) | State::Failed(failure) => {
+                [format!("failed: {failure}")].into_iter().chain(failure.outcome(STACK)).collect()
+            }
+        })
+    }
+}
+
+impl Disk for Shell {
+    fn read(&self, path: &Path, _: usize) -> io::Result<Vec<u8>> {
+        let name = path.strip_prefix(&self.directory).ok().and_then(Path::to_str);
+        Ok(name.and_then(|name| self.files.get(name)).ok_or(io::ErrorKind::NotFound)?.clone().into())
+    }
+}

@@ -1,0 +1,107 @@
+//! Runs scenarios: text files with Compose files, commands, faults and the expected output. `README.md` has the format.
+
+mod apply;
+mod cluster;
+mod containers;
+mod journal;
+mod machine;
+mod program;
+mod script;
+mod shell;
+mod show;
+
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use clap::Parser;
+
+use self::script::Script;
+
+const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cases");
+/// Unoptimised futures are large.
+const STACK_BYTES: usize = 16 << 20;
+
+/// Runs scenarios, and compares their output with the recorded one
+#[derive(Parser)]
+struct Flags {
+    /// Files or folders [default: all scenarios]
+    paths: Vec<PathBuf>,
+    /// Write the output into the files, for review
+    #[arg(long)]
+    record: bool,
+}
+
+fn main() -> anyhow::Result<ExitCode> {
+    let Flags { paths, record } = Flags::parse();
+    let mut files = Vec::new();
+    for path in if paths.is_empty() { vec![CASES.into()] } else { paths } {
+        find(&path, &mut files).with_context(|| path.display().to_string())?;
+    }
+    let failures = run_all(&files, record);
+    failures.iter().for_each(|failure| eprintln!("{failure}\n"));
+    println!("{} scenarios, {} failed", files.len(), failures.len());
+    Ok(if failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn find(path: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
+    if !path.is_dir() {
+        ensure!(path.is_file(), "there is no such scenario");
+        files.push(path.to_owned());
+        return Ok(());
+    }
+    path.read_dir()?.try_for_each(|entry| find(&entry?.path(), files))
+}
+
+/// Returns the failures, by the names of their files.
+fn run_all(files: &[PathBuf], record: bool) -> Vec<String> {
+    let (waiting, failures) = (Mutex::new(files.iter()), Mutex::new(Vec::new()));
+    let next = || lock(&waiting).next();
+    let work = || {
+        while let Some(path) = next() {
+            let outcome =
+                std::panic::catch_unwind(|| run(path, record)).unwrap_or_else(|_| Err(anyhow!("it panicked")));
+            lock(&failures).extend(outcome.err().map(|error| format!("{}: {error:#}", path.display())));
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, NonZero::get) {
+            std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).expect("a thread can start");
+        }
+    });
+    let mut failures = std::mem::take(&mut *lock(&failures));
+    failures.sort();
+    failures
+}
+
+fn run(path: &Path, record: bool) -> anyhow::Result<()> {
+    let expected = Script::parse(&std::fs::read_to_string(path)?)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
+    let actual = runtime.block_on(shell::play(&expected))?;
+    match expected.difference(&actual) {
+        None => Ok(()),
+        Some(_) if record => Ok(std::fs::write(path, actual.to_string())?),
+        Some(difference) => bail!("{difference}"),
+    }
+}
+
+/// A scenario has one thread, and a panic ends it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_scenario_prints_what_is_recorded() {
+        let mut files = Vec::new();
+        find(Path::new(CASES), &mut files).unwrap();
+        let failures = run_all(&files, false).join("\n\n");
+        assert!(files.len() >= 100, "only {} scenarios were found", files.len());
+        assert!(failures.is_empty(), "{failures}\n\n`cargo run -p skep-scenarios -- --record` accepts the new output");
+    }
+}

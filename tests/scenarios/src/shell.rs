@@ -1,0 +1,230 @@
+//! Plays the steps of a scenario.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail, ensure};
+use clap::Parser;
+use skep_agent::executor::Cause;
+use skep_backend::control::ServiceUpdate;
+use skep_backend::stacks::Step as Write;
+use skep_backend::{ControlError, Documents};
+use skep_core::admission::services;
+use skep_io::thread::Workers;
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::{Annotations, Availability, ServiceMode};
+use skep_stack::Stacks;
+
+use crate::apply::{ApplyFlags, Source};
+use crate::cluster::Cluster;
+use crate::lock;
+use crate::machine::Machines;
+use crate::program::duration;
+use crate::script::{Script, Step};
+
+/// The name of every scenario's stack, and of the folder with its files.
+pub const STACK: &str = "shop";
+const USUAL_NODES: &str = "m1 m2 m3";
+/// The time for a command's first effects, before the next step.
+const TYPING: Duration = Duration::from_secs(1);
+
+pub type Output = Vec<String>;
+
+pub struct Shell {
+    pub cluster: Arc<Cluster>,
+    pub machines: Arc<Machines>,
+    pub stacks: Stacks,
+    pub directory: PathBuf,
+    /// The content of the files by their names. Each directory has the same ones.
+    pub files: BTreeMap<String, String>,
+}
+
+/// Returns the script with the output that it has now.
+pub async fn play(script: &Script) -> anyhow::Result<Script> {
+    let nodes = script.0.iter().find_map(|step| step.line.strip_prefix("nodes ")).unwrap_or(USUAL_NODES);
+    let cluster = Arc::new(Cluster::new());
+    let machines = Arc::new(Machines::start(&Vec::from_iter(nodes.split(' ')), &cluster));
+    let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
+    let directory = PathBuf::from("/home").join(STACK);
+    let mut shell = Shell { cluster: Arc::clone(&cluster), machines, stacks, directory, files: BTreeMap::new() };
+    let steps = async {
+        let mut played = Vec::new();
+        for step in &script.0 {
+            let output = shell.step(step).await.with_context(|| format!("line {}: {}", step.number, step.line))?;
+            let lines = output.iter().flat_map(|text| text.lines()).filter(|line| !line.is_empty());
+            played.push(Step { body: lines.map(without_ids).collect(), ..step.clone() });
+        }
+        Ok(Script(played))
+    };
+    tokio::select! {
+        biased;
+        () = cluster.lead() => unreachable!("the leader never ends"),
+        played = steps => played,
+    }
+}
+
+impl Shell {
+    async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
+        match Vec::from_iter(step.line.split(' '))[..] {
+            _ if step.is_remark() => {}
+            ["nodes", ..] => {}
+            ["file", name] => {
+                self.files.insert(name.into(), step.body.join("\n") + "\n");
+                return Ok(step.body.clone());
+            }
+            ["image", ..] => lock(&self.machines.programs).add(&step.line["image ".len()..])?,
+            ["$", ref words @ ..] => {
+                let variables = Vec::from_iter(words.iter().map_while(|word| word.split_once('=')));
+                let command = &words[variables.len()..];
+                let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+                return self.command(command, variables).await;
+            }
+            ref words => {
+                self.event(words)?;
+                tokio::time::sleep(TYPING).await;
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn event(&self, words: &[&str]) -> anyhow::Result<()> {
+        match *words {
+            [node, "loses", "power"] => self.machines.named(node)?.lose_power(),
+            ["the", "node", "of", service, "loses", "power"] => {
+                let state = self.cluster.state();
+                let service = state.service_named(&in_stack(service)).context("there is no such service")?;
+                let node =
+                    state.tasks_of(service.id).into_iter().find(|task| task.is_ready()).and_then(|task| task.node);
+                self.machines.all.iter().find(|one| Some(one.id) == node).context("it has no ready task")?.lose_power();
+            }
+            ["the", "power", "returns"] => {
+                self.machines.all.iter().filter(|one| !one.is_on()).for_each(|one| one.boot())
+            }
+            ["another", "manager", "leads"] => self.cluster.change(|world| *world = world.under_new_leader()),
+            [service, "exits", "with", code] => self.end(service, code.parse()?, Cause::Exited)?,
+            _ => bail!("there is no such step: see README.md"),
+        }
+        Ok(())
+    }
+
+    async fn command(&mut self, words: &[&str], variables: BTreeMap<String, String>) -> anyhow::Result<Output> {
+        let flags = |words: &[&str]| ApplyFlags::try_parse_from(["skep"].iter().chain(words));
+        Ok(match *words {
+            ["skep", "apply", ref rest @ ..] => self.apply(Source::Files(variables), flags(rest)?).await?,
+            ["skep", "stack", "deploy", ref rest @ ..] => self.apply(Source::Swarm(variables), flags(rest)?).await?,
+            ["skep", "stack", "rollback", ref rest @ ..] => self.apply(Source::Revision, flags(rest)?).await?,
+            ["git", "push", ref rest @ ..] => self.apply(Source::Commit, flags(rest)?).await?,
+            ["verdict"] => self.verdict(None, Duration::from_hours(1)).await?,
+            ["skep", "stack", "history"] => self.history().await?,
+            ["skep", "stack", "ps"] => self.tasks(false),
+            ["skep", "stack", "ps", "--nodes"] => self.tasks(true),
+            ["skep", "doctor"] => self.findings(),
+            ["volumes"] => self.volumes(),
+            ["env", service] => self.variables(&in_stack(service))?,
+            ["journal", ref services @ ..] => {
+                lock(&self.cluster.journal).lines(&Vec::from_iter(services.iter().map(|service| in_stack(service))))
+            }
+            ["downtime", service] => {
+                let is_down = lock(&self.cluster.journal).was_interrupted(&in_stack(service));
+                vec![if is_down { "for a time, no container listened" } else { "none" }.into()]
+            }
+            ["cd", directory] => {
+                self.directory = directory.into();
+                Vec::new()
+            }
+            ["sleep", time] => {
+                tokio::time::sleep(duration(time)?).await;
+                Vec::new()
+            }
+            _ => {
+                let refusal = self.change_by_hand(words).await?.err();
+                tokio::time::sleep(TYPING).await;
+                Vec::from_iter(refusal.map(|error| format!("error: {error}")))
+            }
+        })
+    }
+
+    /// The inner result is the cluster's answer.
+    async fn change_by_hand(&self, words: &[&str]) -> anyhow::Result<Result<(), ControlError>> {
+        Ok(match *words {
+            ["docker", "stop", service] => Ok(self.end(service, 143, Cause::Stopped)?),
+            ["skep", "service", "scale", scale] => {
+                let (service, replicas) = scale.split_once('=').context("write SERVICE=REPLICAS")?;
+                let mode = ServiceMode::Replicated { replicas: replicas.parse()? };
+                self.update(service, |update| update.spec.mode = mode)
+            }
+            ["skep", "service", "update", "--image", image, service] => {
+                self.update(service, |update| update.spec.task.containers[0].image = image.into())
+            }
+            ["skep", "service", "rollback", service] => self.update(service, |update| update.rollback = true),
+            ["skep", "service", "rm", service] => self.remove(&in_stack(service)),
+            ["skep", "stack", "rm"] => {
+                self.stacks.cancel(STACK).await?;
+                self.remove_stack()
+            }
+            ["skep", "node", "update", "--availability", availability, node] => {
+                let id = self.machines.named(node)?.id;
+                let availability = match availability {
+                    "active" => Availability::Active,
+                    "pause" => Availability::Pause,
+                    "drain" => Availability::Drain,
+                    _ => bail!("a node is active, pause or drain"),
+                };
+                self.cluster.change(|world| world.update_node(id, |node| node.spec.availability = availability));
+                Ok(())
+            }
+            _ => bail!("there is no such command: see README.md"),
+        })
+    }
+
+    fn end(&self, service: &str, code: i32, cause: Cause) -> anyhow::Result<()> {
+        let ended = self.machines.all.iter().map(|one| one.engine.end_all(Some(&in_stack(service)), code, cause));
+        ensure!(ended.sum::<usize>() > 0, "no container of {service} runs");
+        Ok(())
+    }
+
+    fn update(&self, service: &str, change: impl FnOnce(&mut ServiceUpdate)) -> Result<(), ControlError> {
+        self.cluster.change(|world| {
+            world.commit(|state, _| {
+                let old = services::find(state, &in_stack(service))?;
+                let mut update = ServiceUpdate::new(old.meta.version, old.spec.clone());
+                change(&mut update);
+                services::update(None, &old, update, state)
+            })
+        })
+    }
+
+    fn remove(&self, name: &str) -> Result<(), ControlError> {
+        self.cluster.change(|world| {
+            world.commit(|state, rng| services::remove_for_client(&*services::find(state, name)?, state, rng))
+        })
+    }
+
+    /// As Docker's clients do, by the stack's label.
+    fn remove_stack(&self) -> Result<(), ControlError> {
+        let state = self.cluster.state();
+        let is_own = |of: &Annotations| of.labels.get(STACK_LABEL).is_some_and(|stack| stack == STACK);
+        for service in state.services().iter().filter(|one| is_own(&one.spec.annotations)) {
+            self.remove(&service.spec.annotations.name)?;
+        }
+        let (secrets, configs, networks) = (state.secrets(), state.configs(), state.networks());
+        let secrets = secrets.iter().map(|one| (&one.spec.annotations, Write::RemoveSecret(one.id)));
+        let configs = configs.iter().map(|one| (&one.spec.annotations, Write::RemoveConfig(one.id)));
+        let networks = networks.iter().map(|one| (&one.spec.annotations, Write::RemoveNetwork(one.id)));
+        let mut own = secrets.chain(configs).chain(networks).filter(|(annotations, _)| is_own(annotations));
+        own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))
+    }
+}
+
+fn in_stack(service: &str) -> String {
+    format!("{STACK}_{service}")
+}
+
+/// Ids change with the order in which they are drawn, which is no rule.
+fn without_ids(line: &str) -> String {
+    let is_id = |word: &&str| word.len() == skep_proto::model::id::ID_LEN && word.contains(char::is_numeric);
+    let ids = line.split(|c: char| !c.is_ascii_alphanumeric()).filter(is_id);
+    ids.fold(line.to_owned(), |line, id| line.replace(id, "ID"))
+}

@@ -1,0 +1,89 @@
+//! The commands that only look. They print facts, without the times and the layout of the real client.
+
+use std::collections::BTreeMap;
+
+use anyhow::Context;
+use skep_backend::Documents;
+use skep_backend::control::ManagerStatus;
+use skep_observe::findings::{self, Outputs};
+use skep_observe::overview::Overview;
+use skep_proto::model::status::PodPhase;
+use skep_proto::model::{Task, TaskState};
+
+use crate::lock;
+use crate::shell::{Output, STACK, Shell};
+
+impl Shell {
+    pub async fn history(&self) -> anyhow::Result<Output> {
+        let revisions = self.stacks.revisions(STACK).await?;
+        Ok(revisions.iter().map(|one| format!("{}: {} ({})", one.number, one.status(), one.summary)).collect())
+    }
+
+    /// The tasks that are wanted or still run, or else the last one of a service.
+    pub fn tasks(&self, with_nodes: bool) -> Output {
+        let (state, mut lines) = (self.cluster.state(), Vec::new());
+        for service in state.services() {
+            let (name, mut tasks) = (&service.spec.annotations.name, state.tasks_of(service.id));
+            let last = tasks.iter().max_by_key(|task| task.meta.created_at).cloned();
+            tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());
+            if tasks.is_empty() {
+                tasks.extend(last.filter(|task| task.desired != TaskState::Remove));
+            }
+            lines.extend(tasks.is_empty().then(|| format!("{name}: no task")));
+            for task in tasks {
+                let node = task.node.and_then(|id| state.node(id)).filter(|_| with_nodes);
+                let node = node.map(|node| format!(" on {}", node.description.hostname)).unwrap_or_default();
+                lines.push(format!("{name}: {} {}{node}", task.spec.containers[0].image, condition(&task)));
+            }
+        }
+        lines.sort();
+        lines
+    }
+
+    pub fn variables(&self, service: &str) -> anyhow::Result<Output> {
+        let state = self.cluster.state();
+        let tasks = state.tasks_of(state.service_named(service).context("there is no such service")?.id);
+        let task = tasks.iter().find(|task| task.is_ready()).context("it has no ready task")?;
+        Ok(task.spec.containers[0].env.clone())
+    }
+
+    pub fn volumes(&self) -> Output {
+        let mut lines = Vec::new();
+        for machine in &self.machines.all {
+            for (name, writers) in lock(&machine.engine.volumes).iter() {
+                let mut writers = writers.clone();
+                writers.dedup();
+                lines.push(format!("{name} on {}: written by {}", machine.name, writers.join(", ")));
+            }
+        }
+        lines
+    }
+
+    pub fn findings(&self) -> Output {
+        let (state, mut managers) = (self.cluster.state(), BTreeMap::<_, ManagerStatus>::new());
+        for machine in &self.machines.all {
+            let Some(membership) = state.node(machine.id).and_then(|node| node.manager) else { continue };
+            let reachable = machine.is_on();
+            let leader = reachable && !managers.values().any(|other| other.leader);
+            managers.insert(machine.id, ManagerStatus { leader, reachable, lags: false, address: membership.address });
+        }
+        let found = findings::find(&Overview::new(&*state, &managers), &Outputs::new());
+        let mut lines = Vec::from_iter(found.iter().map(|one| format!("{:?}: {}", one.code, one.problem)));
+        lines.extend(lines.is_empty().then(|| "no findings".into()));
+        lines
+    }
+}
+
+fn condition(task: &Task) -> String {
+    let pod = task.in_place();
+    // Whether a loop is in a run or in a pause is a matter of the moment.
+    let is_looping = pod.is_some_and(|pod| pod.last_crash().is_some() && pod.ends() >= 3);
+    match (pod.map(|pod| pod.phase), &task.status.reason) {
+        (Some(PodPhase::Stopped), _) => "is stopped".into(),
+        (Some(PodPhase::BackingOff), _) if is_looping => "keeps crashing".into(),
+        (_, Some(reason)) => format!("is {} ({reason})", task.status.state.as_str()),
+        _ if task.is_ready() => "runs".into(),
+        _ if task.desired == TaskState::Ready => "waits".into(),
+        _ => format!("is {}", task.status.state.as_str()),
+    }
+}
