@@ -150,16 +150,6 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Whether what a container writes there may outlive it.
-    pub fn is_writable_storage(&self) -> bool {
-        !self.read_only
-            && match self.kind {
-                MountKind::Bind => !self.source.ends_with(".sock"),
-                MountKind::Volume => !self.volume.as_ref().is_some_and(|volume| volume.scratch),
-                MountKind::Tmpfs => false,
-            }
-    }
-
     pub fn sent_files(&self) -> Option<&SentFiles> {
         self.volume.as_ref()?.files.as_deref()
     }

@@ -60,7 +60,12 @@ impl Mount {
 
     /// Whether it can hold a program's data. `/etc/localtime` cannot, although files often mount it without `:ro`.
     pub fn holds_data(&self) -> bool {
-        self.is_writable_storage() && !(self.kind == MountKind::Bind && is_system_path(&self.source, false))
+        !self.read_only
+            && match self.kind {
+                MountKind::Bind => !is_system_path(&self.source, false),
+                MountKind::Volume => !self.volume.as_ref().is_some_and(|volume| volume.scratch),
+                MountKind::Tmpfs => false,
+            }
     }
 
     pub fn subpath(&self) -> String {

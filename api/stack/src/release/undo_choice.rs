@@ -199,6 +199,5 @@ fn share_entrance(one: &ServiceSpec, other: &ServiceSpec) -> bool {
 }
 
 fn share_storage(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let mut written = one.mounts().filter(|mount| mount.holds_data() && !mount.source.is_empty());
-    written.any(|mount| other.mounts().any(|own| own.holds_data() && own.source == mount.source))
+    one.task.written().any(|source| other.task.writes_to(&source))
 }

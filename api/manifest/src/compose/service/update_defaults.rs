@@ -1,6 +1,7 @@
 //! How `skep apply` updates a service whose file has no `update_config`.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use skep_proto::model::container::Mount;
 use skep_proto::model::service::{PublishMode, UpdateConfig, UpdateOrder};
@@ -37,8 +38,9 @@ pub fn add(services: &mut [StackService]) {
 
 /// Whether a new task can run beside the old one, which keeps its data and its devices until it stops.
 fn can_run_twice(spec: &ServiceSpec) -> bool {
-    let containers = &spec.task.containers;
-    !containers.iter().flat_map(|container| &container.mounts).any(Mount::is_writable_storage)
-        && containers.iter().flat_map(|container| &container.privileges).all(|own| own.devices.is_empty())
+    let is_device = |mount: &Mount| !mount.read_only && Path::new(&mount.source).starts_with("/dev");
+    !spec.task.holds_data()
+        && !spec.mounts().any(is_device)
+        && spec.task.containers.iter().flat_map(|container| &container.privileges).all(|own| own.devices.is_empty())
         && spec.task.resources.reservations.iter().all(|reserved| reserved.generic.is_empty())
 }
