@@ -183,6 +183,7 @@ impl Lab {
 
     /// Disconnects one node, or a pair.
     pub fn cut(&self, a: &str, b: Option<&str>) -> anyhow::Result<()> {
+        self.target(a, b)?;
         self.set_cut(a, b, true)
     }
 
