@@ -91,7 +91,7 @@ impl Engine {
         let slot = if unit.task.slot > 1 { format!(".{}", unit.task.slot) } else { String::new() };
         let step = if skep_proto::model::release::is_step(unit.task.spec.version) { " pre-deploy" } else { "" };
         let text = format!("{service}{slot}{step} ({image}) {what}");
-        lock(&self.cluster.journal).add(self.cluster.now(), service, text);
+        lock(&self.cluster.journal).add(self.cluster.now(), unit.task.id, service, text);
     }
 
     fn launch(&self, unit: &TaskUnit) {

@@ -15,6 +15,7 @@ pub struct Journal {
 
 struct Event {
     at: Timestamp,
+    task: TaskId,
     service: String,
     text: String,
 }
@@ -26,8 +27,8 @@ impl Journal {
         self.interrupted.clear();
     }
 
-    pub fn add(&mut self, at: Timestamp, service: &str, text: String) {
-        self.events.push(Event { at, service: service.into(), text });
+    pub fn add(&mut self, at: Timestamp, task: TaskId, service: &str, text: String) {
+        self.events.push(Event { at, task, service: service.into(), text });
     }
 
     pub fn open(&mut self, task: TaskId, service: &str) {
@@ -61,6 +62,10 @@ impl Journal {
         events.retain(|event| services.is_empty() || services.contains(&event.service));
         events.sort_by_key(|event| (event.at, &event.service));
         let mut seen = BTreeSet::new();
-        events.into_iter().filter(|event| seen.insert(&event.text)).map(|event| event.text.clone()).collect()
+        events
+            .into_iter()
+            .filter(|event| seen.insert((event.task, &event.text)))
+            .map(|event| event.text.clone())
+            .collect()
     }
 }

@@ -40,6 +40,7 @@ fn main() -> anyhow::Result<ExitCode> {
     for path in if paths.is_empty() { vec![CASES.into()] } else { paths } {
         find(&path, &mut files).with_context(|| path.display().to_string())?;
     }
+    ensure!(!files.is_empty(), "there is no scenario in that folder");
     let failures = run_all(&files, record);
     failures.iter().for_each(|failure| eprintln!("{failure}\n"));
     println!("{} scenarios, {} failed", files.len(), failures.len());

@@ -22,12 +22,14 @@ pub struct Step {
 impl Script {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let mut steps: Vec<Step> = Vec::new();
-        for (line, number) in text.lines().zip(1..) {
-            if let Some(indented) = line.strip_prefix(INDENT) {
+        let lines = Vec::from_iter(text.trim_start_matches('\u{feff}').lines());
+        for (&line, number) in lines.iter().zip(1..) {
+            let next = lines[number..].iter().find(|next| !next.is_empty());
+            let is_within_step = line.is_empty() && next.is_some_and(|next| next.starts_with(INDENT));
+            if let Some(indented) = if is_within_step { Some(line) } else { line.strip_prefix(INDENT) } {
                 let step = steps.last_mut().filter(|step| !step.is_remark());
-                step.with_context(|| format!("line {number} is indented, but follows no step"))?
-                    .body
-                    .push(indented.into());
+                let step = step.with_context(|| format!("line {number} is indented, but follows no step"))?;
+                step.body.push(indented.into());
             } else {
                 ensure!(!line.starts_with(char::is_whitespace), "line {number}: indent by two spaces");
                 steps.push(Step { number, line: line.into(), body: Vec::new() });
@@ -58,7 +60,7 @@ impl fmt::Display for Script {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Step { line, body, .. } in &self.0 {
             writeln!(f, "{line}")?;
-            body.iter().try_for_each(|line| writeln!(f, "{INDENT}{line}"))?;
+            body.iter().try_for_each(|line| writeln!(f, "{}{line}", if line.is_empty() { "" } else { INDENT }))?;
         }
         Ok(())
     }
@@ -70,16 +72,16 @@ mod tests {
 
     #[test]
     fn a_script_is_written_as_it_was_read_and_a_difference_names_its_line() {
-        let text = "# A rule.\n\nfile a\n  one:\n    two\n$ command\n  out\n";
+        let text = "# A rule.\n\nfile a\n  one:\n\n    two\n$ command\n  out\n";
         let script = Script::parse(text).unwrap();
         assert_eq!(script.to_string(), text);
         let other = Script::parse(&text.replace("out", "other")).unwrap();
-        assert_eq!(script.difference(&other).unwrap(), "line 6: $ command\n- out\n+ other");
+        assert_eq!(script.difference(&other).unwrap(), "line 7: $ command\n- out\n+ other");
     }
 
     #[test]
     fn output_without_its_step_is_refused() {
-        let error = Script::parse("# A rule.\n$ command\n\n  out\n").unwrap_err();
+        let error = Script::parse("# A rule.\n$ command\n# Remark.\n  out\n").unwrap_err();
         assert_eq!(error.to_string(), "line 4 is indented, but follows no step");
     }
 }

@@ -1,6 +1,6 @@
 //! Plays the steps of a scenario.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,18 +43,37 @@ pub struct Shell {
 
 /// Returns the script with the output that it has now.
 pub async fn play(script: &Script) -> anyhow::Result<Script> {
-    let nodes = script.0.iter().find_map(|step| step.line.strip_prefix("nodes ")).unwrap_or(USUAL_NODES);
+    let first = script.0.iter().find(|step| !step.is_remark());
+    let nodes = first.and_then(|step| step.line.strip_prefix("nodes ")).unwrap_or(USUAL_NODES);
+    let nodes = Vec::from_iter(nodes.split(' '));
+    ensure!(nodes.iter().any(|name| name.starts_with('m')), "one node must be a manager, such as m1");
+    ensure!(BTreeSet::from_iter(&nodes).len() == nodes.len(), "two nodes have the same name");
     let cluster = Arc::new(Cluster::new());
-    let machines = Arc::new(Machines::start(&Vec::from_iter(nodes.split(' ')), &cluster));
+    let machines = Arc::new(Machines::start(&nodes, &cluster));
     let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
     let directory = PathBuf::from("/home").join(STACK);
     let mut shell = Shell { cluster: Arc::clone(&cluster), machines, stacks, directory, files: BTreeMap::new() };
     let steps = async {
         let mut played = Vec::new();
         for step in &script.0 {
-            let output = shell.step(step).await.with_context(|| format!("line {}: {}", step.number, step.line))?;
-            let lines = output.iter().flat_map(|text| text.lines()).filter(|line| !line.is_empty());
-            played.push(Step { body: lines.map(without_ids).collect(), ..step.clone() });
+            let body = match step.line.strip_prefix("file ") {
+                Some(name) => {
+                    shell.files.insert(name.into(), step.body.join("\n") + "\n");
+                    step.body.clone()
+                }
+                None if step.is_remark() || (step.line.starts_with("nodes ") && Some(step) == first) => Vec::new(),
+                None => {
+                    let output =
+                        shell.step(step).await.with_context(|| format!("line {}: {}", step.number, step.line))?;
+                    output
+                        .iter()
+                        .flat_map(|text| text.lines())
+                        .filter(|line| !line.is_empty())
+                        .map(without_ids)
+                        .collect()
+                }
+            };
+            played.push(Step { body, ..step.clone() });
         }
         Ok(Script(played))
     };
@@ -68,12 +87,7 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
 impl Shell {
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
         match Vec::from_iter(step.line.split(' '))[..] {
-            _ if step.is_remark() => {}
-            ["nodes", ..] => {}
-            ["file", name] => {
-                self.files.insert(name.into(), step.body.join("\n") + "\n");
-                return Ok(step.body.clone());
-            }
+            ["nodes", ..] => bail!("`nodes` must be the first step"),
             ["image", ..] => lock(&self.machines.programs).add(&step.line["image ".len()..])?,
             ["$", ref words @ ..] => {
                 let variables = Vec::from_iter(words.iter().map_while(|word| word.split_once('=')));
@@ -124,10 +138,13 @@ impl Shell {
             ["volumes"] => self.volumes(),
             ["env", service] => self.variables(&in_stack(service))?,
             ["journal", ref services @ ..] => {
-                lock(&self.cluster.journal).lines(&Vec::from_iter(services.iter().map(|service| in_stack(service))))
+                let services: Vec<_> =
+                    services.iter().map(|name| self.existing(name)).collect::<anyhow::Result<_>>()?;
+                lock(&self.cluster.journal).lines(&services)
             }
             ["downtime", service] => {
-                let is_down = lock(&self.cluster.journal).was_interrupted(&in_stack(service));
+                let service = self.existing(service)?;
+                let is_down = lock(&self.cluster.journal).was_interrupted(&service);
                 vec![if is_down { "for a time, no container listened" } else { "none" }.into()]
             }
             ["cd", directory] => {
@@ -177,6 +194,13 @@ impl Shell {
             }
             _ => bail!("there is no such command: see README.md"),
         })
+    }
+
+    /// The name of a service in the cluster. A typing error must not be recorded as a result.
+    fn existing(&self, service: &str) -> anyhow::Result<String> {
+        let name = in_stack(service);
+        ensure!(self.cluster.state().service_named(&name).is_some(), "there is no service {service}");
+        Ok(name)
     }
 
     fn end(&self, service: &str, code: i32, cause: Cause) -> anyhow::Result<()> {
