@@ -262,7 +262,7 @@ impl Fake {
                 meta,
                 service: Some(service.id),
                 service_name: name.to_owned(),
-                service_labels: service.spec.annotations.labels.clone(),
+                service_labels: service.spec.annotations.labels.to_labels(),
                 slot,
                 node: None,
                 spec: Arc::new(service.spec.task.clone()),

@@ -7,14 +7,13 @@ use skep_plan::Refusal;
 use skep_plan::checkout::Checkout;
 pub use skep_plan::object::Object;
 pub use skep_plan::{covers, origin_key};
-use skep_proto::labels::DEPENDS_ON_LABEL;
 pub use skep_proto::labels::IMAGE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::VolumeOptions;
 pub use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::kube::applied::AppliedPods;
 pub use skep_proto::model::schedule::{Concurrency, Schedule};
-use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec, dependency};
+use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec};
 
 use super::problem::{Problems, SourceLocation};
 
@@ -181,9 +180,7 @@ impl StackService {
     /// The complete spec: dependencies and schedule are stored in labels.
     pub fn whole_spec(&self) -> ServiceSpec {
         let mut spec = self.spec.clone();
-        if !self.depends_on.is_empty() {
-            spec.annotations.labels.insert(DEPENDS_ON_LABEL.to_owned(), dependency::write(&self.depends_on));
-        }
+        spec.set_dependencies(&self.depends_on);
         if let Some(schedule) = &self.schedule {
             schedule.write(&mut spec.annotations.labels);
         }

@@ -141,7 +141,6 @@ pub struct NodeOverview {
 #[derive(Debug, Clone)]
 pub struct ServiceOverview {
     pub service: Arc<Service>,
-    pub routes: Arc<skep_proto::model::route::ServiceRoutes>,
     pub counts: TaskCounts,
     pub tasks: Arc<Tasks>,
     pub slots: Arc<[Slot]>,
@@ -376,8 +375,7 @@ fn read_services(
             Some(known) => known.slots.clone(),
             None => slots::of_service(&tasks, positions, counts.desired > 0, (state.now(), state.ahead())).into(),
         };
-        let routes = state.routes_of(&service);
-        ServiceOverview { routes, counts, tasks, condition: condition(&service, counts, &slots), slots, service }
+        ServiceOverview { counts, tasks, condition: condition(&service, counts, &slots), slots, service }
     };
     state.services().into_iter().map(read).collect()
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use skep_backend::state::ClusterState;
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::survey::SurveyQuery;
-use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState, route};
+use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState};
 
 use crate::Surveys;
 
@@ -21,8 +21,7 @@ pub struct DeadRoute {
 impl DeadRoute {
     /// The first one. `None` without any open port: the program may listen on one address only.
     pub fn of(spec: &ServiceSpec, open: BTreeSet<u16>) -> Option<Self> {
-        let routes = route::of(&spec.annotations.labels);
-        let dead = routes.iter().find(|route| route.redirect_to.is_empty() && !open.contains(&route.port))?;
+        let dead = spec.forwarded_routes().find(|route| !open.contains(&route.port))?;
         (!open.is_empty()).then(|| Self { address: dead.address(), port: dead.port, open })
     }
 

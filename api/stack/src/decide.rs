@@ -71,9 +71,9 @@ pub fn check(request: &Request) -> Result<(), StackError> {
         return invalid(format!("{other:?} is not a namespace of the stack {name}"));
     }
     let followers = followers.iter().flat_map(|(name, (before, now))| [(name, before), (name, now)]);
-    let services = services.iter().chain(followers).map(|(name, spec)| (name, &spec.annotations));
-    let networks = request.wanted.networks.iter().map(|(name, spec)| (name, &spec.annotations));
-    if let Some((name, _)) = services.chain(networks).find(|(name, own)| own.name != **name) {
+    let services = services.iter().chain(followers).map(|(name, spec)| (name, &spec.annotations.name));
+    let networks = request.wanted.networks.iter().map(|(name, spec)| (name, &spec.annotations.name));
+    if let Some((name, _)) = services.chain(networks).find(|(name, own)| own != name) {
         return invalid(format!("the spec of {name} needs this Name"));
     }
     Ok(())

@@ -166,11 +166,12 @@ struct Scope<'a> {
 impl<'a> Scope<'a> {
     fn new(limit: &'a StackLimit, stack: &'a str, state: &'a dyn ClusterState) -> Self {
         let (services, networks, files) = (state.services(), state.networks(), observe::files(state));
-        let other = |of: &Annotations| of.labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
-        let of_services = services.iter().map(|service| &service.spec.annotations);
+        let other = |labels: &Labels| labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
+        let of_services = services.iter().map(|service| &*service.spec.annotations.labels);
         let of_networks = networks.iter().map(|network| &network.spec.annotations);
-        let all = of_services.chain(of_networks.clone()).chain(files.iter().map(|file| &file.annotations));
-        let foreign_files = files.iter().filter(|file| other(&file.annotations).is_some());
+        let all = of_services
+            .chain(of_networks.clone().chain(files.iter().map(|file| &file.annotations)).map(|of| &of.labels));
+        let foreign_files = files.iter().filter(|file| other(&file.annotations.labels).is_some());
         Self {
             limit,
             missing: RefCell::default(),
@@ -178,7 +179,7 @@ impl<'a> Scope<'a> {
             state,
             longer: all.filter_map(other).filter(|other| other.starts_with(stack)).collect(),
             foreign_files: foreign_files.map(|file| (file.kind, file.annotations.name.clone())).collect(),
-            foreign_networks: of_networks.filter(|of| other(of).is_some()).map(|of| of.name.clone()).collect(),
+            foreign_networks: of_networks.filter(|of| other(&of.labels).is_some()).map(|of| of.name.clone()).collect(),
             hosts: Hosts::of(stack, state),
         }
     }
@@ -257,7 +258,7 @@ impl<'a> Scope<'a> {
             self.own_labels(labels)?;
             labels.get(CONTAINER_NAME_LABEL).into_iter().try_for_each(|name| self.container_name(name))?;
             route::secrets(labels).try_for_each(|secret| self.file_name(FileKind::Secret, secret))?;
-            route::of(labels)
+            spec.routes()
                 .iter()
                 .try_for_each(|route| self.or_right(Kind::Host, &route.host, self.host(&route.host)))?;
             endpoint.iter().flat_map(|endpoint| &endpoint.ports).try_for_each(|port| self.port(port))?;

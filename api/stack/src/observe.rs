@@ -1,5 +1,6 @@
 //! A stack as one version of the state has it, in the terms of [`skep_plan`].
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::ClusterState;
@@ -14,13 +15,13 @@ use skep_proto::model::network::IpamConfig;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Annotations, FileKind, SecretId, Service, ServiceMode, ServiceSpec, TaskState};
+use skep_proto::model::{Annotations, FileKind, Labels, SecretId, Service, ServiceMode, ServiceSpec, TaskState};
 
 use crate::messages::FileContent;
 use crate::revisions::History;
 
-pub fn is_of(annotations: &Annotations, stack: &str) -> bool {
-    annotations.labels.get(STACK_LABEL).is_some_and(|of| of == stack)
+pub fn is_of(annotations: &Annotations<impl Borrow<Labels>>, stack: &str) -> bool {
+    annotations.labels.borrow().get(STACK_LABEL).is_some_and(|of| of == stack)
 }
 
 /// `contents` belongs to `wanted.files`.

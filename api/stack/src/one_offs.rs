@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use skep_backend::state::ClusterState;
 use skep_plan::{Field, Fields, Observed, Plan, Step, Wanted};
-use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::dependency::Condition;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState, route};
+use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState};
 
 use crate::Revision;
 
@@ -57,8 +57,8 @@ pub fn written(plan: &Plan) -> impl Iterator<Item = (&String, &ServiceSpec)> {
 }
 
 fn awaited_one_offs<'a>(specs: impl IntoIterator<Item = &'a ServiceSpec>) -> BTreeSet<String> {
-    let all = specs.into_iter().flat_map(|spec| dependency::read(&spec.annotations.labels).unwrap_or_default());
-    all.filter(|found| found.condition == Condition::CompletedSuccessfully).map(|found| found.service).collect()
+    let all = specs.into_iter().flat_map(ServiceSpec::dependencies);
+    all.filter(|found| found.condition == Condition::CompletedSuccessfully).map(|found| found.service.clone()).collect()
 }
 
 /// The services among `specs` that run once for each change.
@@ -69,9 +69,7 @@ fn one_offs(specs: &[ServiceSpec]) -> impl Iterator<Item = &ServiceSpec> {
         let is_scheduled = labels.contains_key(skep_proto::labels::SCHEDULE_LABEL);
         let is_restarted = spec.task.restart.as_ref().is_none_or(|policy| policy.condition == RestartCondition::Any);
         !is_scheduled
-            && (spec.mode.is_job()
-                || awaited.contains(&spec.annotations.name)
-                || !(is_restarted || route::has_any(labels)))
+            && (spec.mode.is_job() || awaited.contains(&spec.annotations.name) || !(is_restarted || spec.has_routes()))
     })
 }
 

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::model::dependency;
-
 use crate::record::{Object, Restore, Target};
 
 /// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
@@ -28,8 +26,7 @@ pub fn prepare(targets: &mut [Target], is_return: bool, completed: &BTreeSet<Str
 /// The names of the services that a target's service depends on.
 pub fn dependencies(target: &Target) -> Vec<String> {
     let Object::Service { spec, .. } = &target.wanted else { return Vec::new() };
-    let all = dependency::read(&spec.0.annotations.labels).unwrap_or_default();
-    all.into_iter().map(|found| found.service).collect()
+    spec.0.dependencies().iter().map(|found| found.service.clone()).collect()
 }
 
 /// The length of the longest chain of dependencies below each service. Those in a cycle have none.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use skep_cluster::admission::{Review, Trial};
 use skep_cluster::state::{ClusterState, DocumentChange, GroupFit, ServiceGroup, TaskCounts, TasksRevision};
-use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
@@ -78,10 +77,6 @@ impl ClusterState for View {
 
     fn review(&self, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Review {
         review(before, after, &self.0)
-    }
-
-    fn routes_of(&self, service: &Service) -> Arc<ServiceRoutes> {
-        self.0.service_routes(service.id)
     }
 
     fn task_counts(&self, service: ServiceId) -> TaskCounts {

@@ -1,5 +1,6 @@
 //! Selects objects by a client's reference or filter.
 
+use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
 use skep_backend::control::ObjectFilter;
@@ -7,10 +8,10 @@ pub use skep_core::admission::lookup::find;
 use skep_proto::model::{Annotations, Labels};
 
 /// Whether an object matches a filter. The caller checks modes of services.
-pub fn matches(filter: &ObjectFilter, id: &impl ToString, annotations: &Annotations) -> bool {
+pub fn matches(filter: &ObjectFilter, id: &impl ToString, annotations: &Annotations<impl Borrow<Labels>>) -> bool {
     starts_with_any(&filter.ids, || id.to_string())
         && starts_with_any(&filter.names, || annotations.name.clone())
-        && has_labels(&filter.labels, &annotations.labels)
+        && has_labels(&filter.labels, annotations.labels.borrow())
 }
 
 /// Whether no prefix is given, or one of them matches.

@@ -415,7 +415,7 @@ pub(crate) fn network(id: u128) -> Network {
     }
 }
 
-fn named(name: &str) -> Annotations {
+fn named<L: Default>(name: &str) -> Annotations<L> {
     Annotations { name: name.into(), ..Annotations::default() }
 }
 

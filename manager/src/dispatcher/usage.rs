@@ -44,9 +44,9 @@ impl Serving {
         loop {
             tokio::time::sleep(PRUNING).await;
             let view = self.store.view();
-            self.reports.measurements().prune(self.now(), |id| {
-                Some(view.service_routes(&*view.service(id)?).served.iter().map(route::Route::address).collect())
-            });
+            self.reports
+                .measurements()
+                .prune(self.now(), |id| Some(view.service(id)?.routes().iter().map(route::Route::address).collect()));
         }
     }
 

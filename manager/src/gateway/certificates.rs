@@ -62,9 +62,7 @@ impl Reconciler for Certificates {
             let record = document.filter(|found| found.resource() == CertificateRecord::KIND.resource());
             hosts.extend(record.filter(|found| is_retried(found)).map(|found| found.name().to_owned()));
             let service = state.services().at(object.handle).filter(|_| object.kind == Kind::Service);
-            hosts.extend(
-                service.into_iter().flat_map(|s| state.service_routes(s.id).served.clone()).map(|route| route.host),
-            );
+            hosts.extend(service.into_iter().flat_map(|s| s.routes()).map(|route| route.host.clone()));
         }
         hosts
     }

@@ -5,7 +5,7 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::certificate::Renewal;
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{GatewaySettings, LETS_ENCRYPT, RouteStatus};
-use skep_proto::model::route::{self, Tls};
+use skep_proto::model::route::Tls;
 
 use crate::ControlError;
 use crate::state::ClusterState;
@@ -35,7 +35,7 @@ pub trait Routes: Send + Sync {
 
 /// What the user must know before the cluster's first order: it agrees to the authority's terms.
 pub fn terms(spec: &ServiceSpec, state: &dyn ClusterState) -> Option<String> {
-    route::of(&spec.annotations.labels).iter().find(|route| route.tls == Tls::Acme)?;
+    spec.routes().iter().find(|route| route.tls == Tls::Acme)?;
     let is_usual = state.cluster()?.gateway.as_ref().is_none_or(|settings| settings.acme_directory == LETS_ENCRYPT);
     (is_usual && state.documents(&Kind::AcmeAccount.prefix()).is_empty()).then(|| {
         "certificates are ordered from Let's Encrypt, which means agreeing to https://letsencrypt.org/repository/"

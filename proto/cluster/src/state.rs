@@ -6,7 +6,6 @@ use std::time::Duration;
 use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::image_transfer::LocalImages;
-use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
@@ -54,10 +53,6 @@ pub trait ClusterState: Send + Sync + 'static {
     /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
     fn review(&self, _before: Option<&ServiceSpec>, _after: Option<&ServiceSpec>) -> Review {
         Review::default()
-    }
-    /// The routes of one of its services.
-    fn routes_of(&self, service: &Service) -> Arc<ServiceRoutes> {
-        Arc::new(ServiceRoutes::of(&service.spec.annotations.labels))
     }
     /// Running and desired tasks of a service.
     fn task_counts(&self, service: ServiceId) -> TaskCounts;

@@ -11,10 +11,11 @@ pub type Labels = BTreeMap<String, String>;
 
 /// Name and labels of an object. Names are unique for each kind of object.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Annotations {
+pub struct Annotations<L = Labels> {
     /// Empty only for nodes.
     pub name: String,
-    pub labels: Labels,
+    /// A service has [`ServiceLabels`](super::service_labels::ServiceLabels).
+    pub labels: L,
 }
 
 /// The Raft index of an object's last change. Every update contains the version that it is based on.

@@ -49,18 +49,34 @@ impl Condition {
     }
 }
 
-/// Formats the value of the label.
-pub fn write(dependencies: &[Dependency]) -> String {
-    let item =
-        |d: &Dependency| format!("{}:{}{}", d.service, d.condition.as_str(), if d.is_required { "" } else { "?" });
-    dependencies.iter().map(item).collect::<Vec<_>>().join(",")
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DependencyError {
+    #[error(
+        "the label {DEPENDS_ON_LABEL} has items SERVICE:CONDITION with a condition of {}, not {:?}",
+        Condition::ALL.map(Condition::as_str).join(", "), .0
+    )]
+    InvalidItem(String),
+    #[error("the label {DEPENDS_ON_LABEL} has {0} items, but the limit is {MAX_DEPENDENCIES}")]
+    TooMany(usize),
 }
 
-/// Parses the dependencies in `labels`.
+/// Formats the value of the label.
+pub(super) fn write(dependencies: &[Dependency]) -> String {
+    Vec::from_iter(dependencies.iter().map(ToString::to_string)).join(",")
+}
+
+/// An item of the label.
+impl std::fmt::Display for Dependency {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}{}", self.service, self.condition.as_str(), if self.is_required { "" } else { "?" })
+    }
+}
+
+/// Parses the labels of a task or an export. A spec has [`dependencies`](super::ServiceSpec::dependencies).
 ///
 /// # Errors
 /// The invalid item and the expected format.
-pub fn read(labels: &Labels) -> Result<Vec<Dependency>, String> {
+pub fn read(labels: &Labels) -> Result<Vec<Dependency>, DependencyError> {
     let Some(value) = labels.get(DEPENDS_ON_LABEL).filter(|value| !value.trim().is_empty()) else {
         return Ok(Vec::new());
     };
@@ -69,19 +85,12 @@ pub fn read(labels: &Labels) -> Result<Vec<Dependency>, String> {
         let (required, is_required) = item.strip_suffix('?').map_or((item, true), |rest| (rest, false));
         let parts = required.rsplit_once(':').and_then(|(name, word)| Some((name, Condition::named(word)?)));
         let Some((service, condition)) = parts.filter(|(name, _)| !name.is_empty()) else {
-            let words: Vec<&str> = Condition::ALL.iter().map(|c| c.as_str()).collect();
-            return Err(format!(
-                "the label {DEPENDS_ON_LABEL} has items SERVICE:CONDITION with a condition of {}, not {item:?}",
-                words.join(", ")
-            ));
+            return Err(DependencyError::InvalidItem(item.to_owned()));
         };
         dependencies.push(Dependency { service: service.to_owned(), condition, is_required });
     }
     if dependencies.len() > MAX_DEPENDENCIES {
-        return Err(format!(
-            "the label {DEPENDS_ON_LABEL} has {} items, but the limit is {MAX_DEPENDENCIES}",
-            dependencies.len()
-        ));
+        return Err(DependencyError::TooMany(dependencies.len()));
     }
     Ok(dependencies)
 }

@@ -48,6 +48,7 @@ pub mod schedule;
 pub mod secret;
 pub mod sent_files;
 pub mod service;
+pub mod service_labels;
 pub mod service_storage;
 pub mod session;
 pub mod stack;

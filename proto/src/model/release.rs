@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::container::Healthcheck;
 use super::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
-use super::{ServiceSpec, TaskId, TaskSpec, route};
-use crate::labels::{OBJECT_LABEL, PRE_DEPLOY_LABEL, ROUTE_LABEL, START_TIMEOUT_LABEL};
+use super::{Labels, ServiceSpec, TaskId, TaskSpec};
+use crate::labels::{OBJECT_LABEL, PRE_DEPLOY_LABEL, START_TIMEOUT_LABEL};
 use crate::reference::Reference;
 use crate::settings::{self, Value};
 
@@ -83,12 +83,11 @@ impl AwaitedPorts {
             Some(_) | None => Vec::new(),
         };
         let labels = &spec.annotations.labels;
-        if (!route::has_any(labels) && published.is_empty()) || labels.contains_key(OBJECT_LABEL) || spec.mode.is_job()
-        {
+        if (!spec.has_routes() && published.is_empty()) || labels.contains_key(OBJECT_LABEL) || spec.mode.is_job() {
             return None;
         }
         let Ok(Some(Value::Duration(timeout))) = settings::read(labels, START_TIMEOUT_LABEL) else { return None };
-        let forwarded = route::of(labels).into_iter().filter(|route| route.redirect_to.is_empty());
+        let forwarded = spec.forwarded_routes();
         let ports = BTreeSet::from_iter(forwarded.map(|route| route.port).chain(published.iter().copied()));
         (!ports.is_empty() && !timeout.is_zero()).then(|| Self {
             ports: ports.into_iter().collect(),
@@ -116,7 +115,7 @@ impl PreDeployStep {
     /// The spec of its task, which runs beside the old ones: without ports, routes, names, checks and reservations.
     pub fn spec(&self, service: &ServiceSpec) -> ServiceSpec {
         let mut spec = service.clone();
-        spec.annotations.labels.retain(|key, _| !key.starts_with(ROUTE_LABEL));
+        spec.set_route_labels(Labels::new());
         spec.endpoint = None;
         let task = &mut spec.task;
         task.pre_deploy.clear();

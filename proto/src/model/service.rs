@@ -8,13 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::kube::order::Order;
 use super::pod::PortRedirect;
+use super::service_labels::ServiceLabels;
 use super::service_storage::ServiceStorage;
 use super::{Annotations, FileKind, Meta, NetworkId, ServiceId, TaskSpec, Timestamp};
 
 /// The desired state of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceSpec {
-    pub annotations: Annotations,
+    pub annotations: Annotations<ServiceLabels>,
     /// The specification of each task.
     pub task: TaskSpec,
     pub mode: ServiceMode,
@@ -47,7 +48,7 @@ impl ServiceSpec {
                 *name = new;
             }
         };
-        for (key, value) in &mut self.annotations.labels {
+        for (key, value) in self.annotations.labels.iter_mut() {
             if super::route::secret_in(key, value).is_some() {
                 rename(FileKind::Secret, value);
             }
@@ -65,7 +66,7 @@ impl ServiceSpec {
 
     /// Whether it has a route or a published port.
     pub fn is_exposed(&self) -> bool {
-        self.ports().next().is_some() || super::route::has_any(&self.annotations.labels)
+        self.ports().next().is_some() || self.has_routes()
     }
 
     /// What it has that a node below cluster version 11 would misread, in words for the user.

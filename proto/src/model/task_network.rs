@@ -47,7 +47,7 @@ impl ServiceSpec {
                 return Err(format!("the network {SHARED_NETWORK}NAME names another service, and is the only one"));
             }
             let has_ports = self.endpoint.iter().any(|endpoint| !endpoint.ports.is_empty());
-            if has_ports || super::route::has_any(&self.annotations.labels) {
+            if has_ports || self.has_routes() {
                 return Err(format!(
                     "a service in the network of {other} has no ports or routes: give them to {other}"
                 ));

@@ -10,7 +10,7 @@ use super::{Object, Setting, Type, Writer, find, foreign_guards, is_reserved, op
 use crate::labels::{
     NAMED_ROUTE_LABEL, OBJECT_LABEL, ROUTE_ALLOW_LABEL, ROUTE_CORS_ORIGINS_LABEL, ROUTE_FORWARD_AUTH_LABEL, ROUTE_LABEL,
 };
-use crate::model::{ContainerSpec, Labels, ServiceSpec, protection, route};
+use crate::model::{ContainerSpec, Labels, ServiceSpec, protection};
 use crate::text::printable;
 use crate::units::parse_flag;
 
@@ -85,7 +85,7 @@ pub fn of_labels(labels: &Labels, object: Object) -> impl Iterator<Item = Mistak
 
 /// Checks the labels of a service, of its containers and of its volumes.
 pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Mistake<'_>> {
-    let labels = &spec.annotations.labels;
+    let labels = &*spec.annotations.labels;
     let own = of_labels(labels, Object::Service)
         .filter(move |mistake| mistake.kind != Kind::Internal || !labels.contains_key(OBJECT_LABEL));
     let routes = labels.iter().filter_map(|(key, value)| of_route(key, value));
@@ -95,16 +95,13 @@ pub fn of_service(spec: &ServiceSpec) -> impl Iterator<Item = Mistake<'_>> {
     let of_containers = of_containers.filter(move |mistake| !labels.contains_key(mistake.key));
     let volumes = containers.flat_map(|container| &container.mounts).flat_map(|mount| &mount.volume);
     let of_volumes = volumes.flat_map(|volume| of_labels(&volume.labels, Object::Volume));
-    let guards = similar::GUARDS.iter().map(|(guard, _)| *guard).filter(|_| route::has_any(labels));
+    let guards = similar::GUARDS.iter().map(|(guard, _)| *guard).filter(|_| spec.has_routes());
     let has = |guard: &str| labels.keys().any(|key| find(key).is_some_and(|setting| setting.key == guard));
     let lacking = Vec::from_iter(guards.filter(|guard| !has(guard)));
     let is_open = lacking.len() == similar::GUARDS.len();
     let all_labels = spec.task.containers.iter().map(|container| &container.labels).chain([labels]);
-    let is_unmatched = |key: &&str| {
-        let lacks_it =
-            |route: &route::Route| route.redirect_to.is_empty() && !foreign_guards::is_matched_by(key, route);
-        is_open || route::of(labels).iter().any(lacks_it)
-    };
+    let is_unmatched =
+        |key: &&str| is_open || spec.forwarded_routes().any(|route| !foreign_guards::is_matched_by(key, route));
     let foreign = all_labels.flat_map(foreign_guards::labels).take(MAX_REPORTED).find(is_unmatched);
     let foreign = foreign
         .map(|key| Mistake { is_unsafe: is_open, ..Mistake::new(key, &[Object::Service], Kind::ForeignGuard, None) });

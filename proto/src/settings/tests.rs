@@ -16,7 +16,7 @@ fn labels(text: &str) -> Labels {
 fn service(own: &str, of_container: &str) -> ServiceSpec {
     let container = ContainerSpec { labels: labels(of_container), ..ContainerSpec::default() };
     ServiceSpec {
-        annotations: Annotations { name: "web".into(), labels: labels(own) },
+        annotations: Annotations { name: "web".into(), labels: labels(own).into() },
         task: TaskSpec { containers: vec![container], ..TaskSpec::default() },
         mode: ServiceMode::Replicated { replicas: 1 },
         update: None,
@@ -95,7 +95,7 @@ fn readers_of_stored_labels_accept_no_new_spelling() {
         let mut all = labels(&format!("skep.route={text}"));
         assert!(route::read(&all).is_err(), "{text}");
         normalise(&mut all, Object::Service);
-        assert_eq!(route::of(&all).len(), 1, "{text}");
+        assert_eq!(route::read(&all).unwrap().len(), 1, "{text}");
     }
 }
 
@@ -220,7 +220,7 @@ fn named_routes_with_a_host_keep_working() {
                  path=http://c 2=*.b.test auth=https://sso shop_1=nas->80";
     for label in named.split(' ') {
         let spec = service(&format!("skep.route=a.test|skep.route.{label}"), "");
-        assert_eq!((messages(&spec), route::of(&spec.annotations.labels).len()), (vec![], 2), "{label}");
+        assert_eq!((messages(&spec), spec.routes().len()), (vec![], 2), "{label}");
     }
     let doubtful = service("skep.route.redirect_to=https://b.test", "");
     assert_eq!(mistakes::check_service(&doubtful, None), Ok(()));

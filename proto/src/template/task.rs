@@ -8,6 +8,7 @@ use super::{NoFunctions, TemplateError, Value, parse};
 use crate::model::TaskId;
 use crate::model::id::uuid;
 use crate::model::kube::details::{Folder, PodDetails, ProjectionKind};
+use crate::model::service_labels::ServiceLabels;
 use crate::model::{Annotations, ContainerSpec, Labels};
 
 /// Limit on an expanded field in bytes.
@@ -194,12 +195,12 @@ fn expand_with(text: &str, root: &Value, budget: &mut Budget) -> Result<String, 
 ///
 /// # Errors
 /// As [`expand_all`].
-pub fn check(service: &Annotations, containers: &[ContainerSpec]) -> Result<(), ExpandError> {
+pub fn check(service: &Annotations<ServiceLabels>, containers: &[ContainerSpec]) -> Result<(), ExpandError> {
     let word = || "x".to_owned();
     let context = TaskContext {
         service_id: word(),
         service_name: service.name.clone(),
-        service_labels: service.labels.clone(),
+        service_labels: service.labels.to_labels(),
         node_id: word(),
         hostname: word(),
         architecture: word(),

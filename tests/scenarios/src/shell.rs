@@ -14,7 +14,7 @@ use skep_backend::{ControlError, Documents};
 use skep_core::admission::services;
 use skep_io::thread::Workers;
 use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::{Annotations, Availability, ServiceMode};
+use skep_proto::model::{Availability, Labels, ServiceMode};
 use skep_stack::Stacks;
 
 use crate::apply::{ApplyFlags, Source};
@@ -229,15 +229,15 @@ impl Shell {
     /// As Docker's clients do, by the stack's label.
     fn remove_stack(&self) -> Result<(), ControlError> {
         let state = self.cluster.state();
-        let is_own = |of: &Annotations| of.labels.get(STACK_LABEL).is_some_and(|stack| stack == STACK);
-        for service in state.services().iter().filter(|one| is_own(&one.spec.annotations)) {
+        let is_own = |labels: &Labels| labels.get(STACK_LABEL).is_some_and(|stack| stack == STACK);
+        for service in state.services().iter().filter(|one| is_own(&one.spec.annotations.labels)) {
             self.remove(&service.spec.annotations.name)?;
         }
         let (secrets, configs, networks) = (state.secrets(), state.configs(), state.networks());
-        let secrets = secrets.iter().map(|one| (&one.spec.annotations, Write::RemoveSecret(one.id)));
-        let configs = configs.iter().map(|one| (&one.spec.annotations, Write::RemoveConfig(one.id)));
-        let networks = networks.iter().map(|one| (&one.spec.annotations, Write::RemoveNetwork(one.id)));
-        let mut own = secrets.chain(configs).chain(networks).filter(|(annotations, _)| is_own(annotations));
+        let secrets = secrets.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveSecret(one.id)));
+        let configs = configs.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveConfig(one.id)));
+        let networks = networks.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveNetwork(one.id)));
+        let mut own = secrets.chain(configs).chain(networks).filter(|(labels, _)| is_own(labels));
         own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))
     }
 }

@@ -192,7 +192,10 @@ impl Client {
 }
 
 fn needs_filters_version(orders: &GatewayOrders) -> bool {
-    orders.services.values().any(|service| route::of(&service.labels).iter().any(Route::needs_filters_version))
+    orders
+        .services
+        .values()
+        .any(|service| route::ServiceRoutes::of(&service.labels).served.iter().any(Route::needs_filters_version))
 }
 
 /// The address of a Unix socket has at most 107 bytes.

@@ -159,7 +159,7 @@ impl Builder {
         }
         let secret =
             |name: &str| orders.as_ref().and_then(|orders| orders.secrets.get(name)).map_or("", |text| &text.0);
-        let ServiceRoutes { served: routes, fault, closed } =
+        let ServiceRoutes { served: routes, fault, closed, .. } =
             orders.as_ref().map(|orders| ServiceRoutes::of(&orders.labels)).unwrap_or_default();
         if let Some(error) = fault {
             tracing::warn!(error, "the routes of a service cannot be read, and answer 503");

@@ -43,7 +43,7 @@ pub fn read(spec: json::ServiceSpec) -> Result<ServiceSpec, RequestError> {
         task.networks = networks.into_iter().map(read_network).collect();
     }
     Ok(ServiceSpec {
-        annotations: Annotations { name, labels },
+        annotations: Annotations { name, labels: labels.into() },
         task,
         mode: read_mode(mode)?,
         update: update_config.map(read_update).transpose()?,
@@ -59,7 +59,7 @@ pub fn show(spec: &ServiceSpec) -> json::ServiceSpec {
     task.runtime = "container".into();
     json::ServiceSpec {
         name: spec.annotations.name.clone(),
-        labels: spec.annotations.labels.clone(),
+        labels: spec.annotations.labels.to_labels(),
         task_template: task,
         mode: show_mode(spec.mode),
         update_config: spec.update.as_ref().map(show_update),

@@ -79,7 +79,7 @@ pub async fn answer(
                     .service(name)
                     .await
                     .ok()
-                    .map(|found| (found.service.id.to_string(), found.service.spec.annotations.labels.clone())),
+                    .map(|found| (found.service.id.to_string(), found.service.spec.annotations.labels.to_labels())),
                 _ => control
                     .task(name)
                     .await

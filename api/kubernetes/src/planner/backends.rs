@@ -10,7 +10,7 @@ use skep_proto::model::kube::backends::{Frontend, Location, WrittenAddress};
 use skep_proto::model::kube::namespace::{
     KubeService, NamedPort, Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, Workload,
 };
-use skep_proto::model::{Document, Labels, route};
+use skep_proto::model::{Document, Labels};
 
 use super::inputs::Inputs;
 use crate::types::pod::Pod;
@@ -149,7 +149,7 @@ impl Inputs<'_> {
         let needs_one = |document: &Document| match self.world.0.service_named(&holder_name(document)) {
             Some(holder) => {
                 self.world.holder_of(document).is_some()
-                    && (wanted.contains(document.name()) || route::has_any(&holder.spec.annotations.labels))
+                    && (wanted.contains(document.name()) || holder.spec.has_routes())
             }
             None => wanted.contains(document.name()),
         };

@@ -62,8 +62,7 @@ impl Inputs<'_> {
     fn authenticated(&self) -> Vec<route::Route> {
         let mut found = Vec::new();
         for service in self.world.0.services().iter().filter(|one| Origin::of(one).namespace != self.namespace) {
-            let routes = self.world.0.routes_of(service);
-            found.extend(routes.served.iter().filter(|route| route.forward_auth().is_some()).cloned());
+            found.extend(service.routes().iter().filter(|route| route.forward_auth().is_some()).cloned());
         }
         found
     }
@@ -92,7 +91,7 @@ impl Inputs<'_> {
 fn routes(world: &World) -> Vec<(route::RouteAddress, String)> {
     let of = |service: &Service| {
         let name = &service.spec.annotations.name;
-        Vec::from_iter(world.0.routes_of(service).served.iter().map(|route| (route.clone().into(), name.clone())))
+        Vec::from_iter(service.routes().iter().map(|route| (route.clone().into(), name.clone())))
     };
     world.0.services().iter().flat_map(|service| of(service)).collect()
 }
@@ -109,15 +108,14 @@ pub fn digest_of_routes(world: &World) -> u64 {
 /// The ports of the gateway, and whether it runs.
 pub fn gateway(world: &World) -> (Vec<u16>, bool) {
     let settings = world.0.cluster().and_then(|cluster| cluster.gateway.clone()).unwrap_or_default();
-    let has_routes = world.0.services().iter().any(|service| route::has_any(&service.spec.annotations.labels));
+    let has_routes = world.0.services().iter().any(|service| service.spec.has_routes());
     (vec![settings.http_port, settings.https_port], has_routes)
 }
 /// A worker of an earlier release that joins later runs no gateway while a route has filters, and takes none away.
 pub fn lacks_filters(world: &World) -> bool {
     let nodes = world.0.nodes();
     let mut earlier = nodes.iter().filter(|node| !node.supports(Feature::RouteFilters));
-    let has_some =
-        |service: &Service| world.0.routes_of(service).served.iter().any(route::Route::needs_filters_version);
+    let has_some = |service: &Service| service.routes().iter().any(route::Route::needs_filters_version);
     earlier.clone().any(|node| node.manager.is_some())
         || (earlier.next().is_some() && !world.0.services().iter().any(|service| has_some(service)))
 }

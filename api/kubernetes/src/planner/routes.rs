@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use skep_backend::stacks::{Draft, Step};
-use skep_proto::labels::{DOCUMENT_LABEL, ROUTE_LABEL, family};
+use skep_proto::labels::DOCUMENT_LABEL;
 use skep_proto::model::document::{Cause, Kind, Stored};
 use skep_proto::model::route::ingress::IngressRoutes;
-use skep_proto::model::{Document, Labels, ServiceSpec};
+use skep_proto::model::{Document, ServiceSpec};
 
 use super::files::Files;
 use super::inputs::Inputs;
@@ -39,18 +39,15 @@ impl Plan {
     /// For a workload whose service keeps an earlier spec. A new guard or password must not wait for it.
     pub fn follow_routes(&mut self, inputs: &Inputs<'_>, workload: &Document, wanted: &ServiceSpec, files: &Files) {
         let Some(present) = inputs.world.0.service_named(&wanted.annotations.name) else { return };
-        let (mut routes, labels) = (routes_of(&wanted.annotations.labels), &present.spec.annotations.labels);
-        let is_own = labels.get(DOCUMENT_LABEL) == Some(&workload.id.to_string());
-        if is_own && files.resolve_routes(&mut routes) && !family(&routes, ROUTE_LABEL).eq(family(labels, ROUTE_LABEL))
+        let (mut routes, mut spec) = (wanted.route_labels(), present.spec.clone());
+        if spec.annotations.labels.get(DOCUMENT_LABEL) != Some(&workload.id.to_string())
+            || !files.resolve_routes(&mut routes)
         {
-            let mut spec = present.spec.clone();
-            spec.annotations.labels.retain(|key, _| !key.starts_with(ROUTE_LABEL));
-            spec.annotations.labels.extend(routes);
+            return;
+        }
+        spec.set_route_labels(routes);
+        if !spec.has_routes_of(&present.spec) {
             self.steps.push(Step::UpdateService(present.id, present.meta.version, spec));
         }
     }
-}
-
-fn routes_of(labels: &Labels) -> Labels {
-    labels.iter().filter(|(key, _)| key.starts_with(ROUTE_LABEL)).map(|(k, v)| (k.clone(), v.clone())).collect()
 }

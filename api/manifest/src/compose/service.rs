@@ -357,7 +357,7 @@ impl<'a> Reader<'a> {
             problems.add(*location, "a schedule is for jobs: set deploy.mode to replicated-job or global-job");
         }
         let mut spec = ServiceSpec {
-            annotations: Annotations { name: service_name(names.scope.stack, key), labels },
+            annotations: Annotations { name: service_name(names.scope.stack, key), labels: labels.into() },
             task: TaskSpec {
                 containers: vec![container],
                 resources: deploy.resources,

@@ -1,7 +1,7 @@
 //! Reports mistakes in skep's own labels and `x-` keys.
 
 use skep_proto::labels::{ROUTE_ALLOW_LABEL, ROUTE_BASIC_AUTH_LABEL, ROUTE_FORWARD_AUTH_LABEL, ROUTE_LABEL};
-use skep_proto::model::{Labels, ServiceSpec, route};
+use skep_proto::model::{Labels, ServiceSpec};
 use skep_proto::settings::mistakes::{self, MAX_REPORTED, Mistake};
 use skep_proto::settings::{self, Object};
 
@@ -41,7 +41,7 @@ pub fn service(spec: &mut ServiceSpec, entry: &Entry, problems: &mut Problems) {
         let deploy = entry.value.get("deploy").filter(|_| mistake.found_on == Object::Service);
         warn(&mistake, deploy.unwrap_or(&entry.value), problems);
     }
-    if route::has_any(&spec.annotations.labels) {
+    if spec.has_routes() {
         spread_guards(&mut spec.annotations.labels, &entry.value);
         for mapping in [Some(&entry.value), entry.value.get("deploy")].into_iter().flatten() {
             stray_guards(mapping, &spec.annotations.labels, problems);

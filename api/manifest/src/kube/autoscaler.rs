@@ -109,9 +109,7 @@ impl Autoscaler {
         let needs_route = Autoscale::of(&scaled).is_some_and(|wanted| wanted.min == 0 || wanted.requests.is_some());
         match route::check(&scaled) {
             Ok(()) => *spec = scaled,
-            Err(why) if needs_route && !route::has_any(&spec.annotations.labels) => {
-                problems.add_missing(self.meta.location, why)
-            }
+            Err(why) if needs_route && !spec.has_routes() => problems.add_missing(self.meta.location, why),
             Err(why) => problems.add(self.meta.location, why),
         }
     }

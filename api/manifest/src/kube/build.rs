@@ -192,7 +192,7 @@ impl Build<'_> {
         };
         let image = pod.containers.first().map(|container| container.image.clone()).unwrap_or_default();
         let mut spec = ServiceSpec {
-            annotations: Annotations { name, labels: self.labels(workload, image) },
+            annotations: Annotations { name, labels: self.labels(workload, image).into() },
             task: TaskSpec {
                 restart: restart(workload, &pod, problems),
                 containers: pod.containers,

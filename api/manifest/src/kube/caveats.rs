@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{self, Policy, PolicyPeer, PolicyPort, PolicyRule};
-use skep_proto::model::route::{self, Route, RouteAddress};
+use skep_proto::model::route::RouteAddress;
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::{ContainerSpec, ServiceMode, ServiceSpec};
 
@@ -192,7 +192,7 @@ impl Built<'_> {
     fn warn_of_ways_past_guards(&self, problems: &mut Problems) {
         let own = &self.workload.meta;
         let is_isolated = self.policies().any(|(_, policy)| policy.ingress.is_some());
-        for route in route::of(&self.spec.annotations.labels).into_iter().filter(Route::has_guard) {
+        for route in self.spec.routes().iter().filter(|route| route.has_guard()) {
             let address = RouteAddress::from(route.clone());
             let Some(ingress) = self.objects.ingresses.iter().find(|one| one.serves(&address)) else { continue };
             for (service, protocol, number) in self.published() {

@@ -88,7 +88,7 @@ pub fn holder(
     // No registry is asked for an id.
     let container = ContainerSpec { image: format!("sha256:{:064}", 0), ..ContainerSpec::default() };
     let spec = ServiceSpec {
-        annotations: Annotations { name: name.to_owned(), labels },
+        annotations: Annotations { name: name.to_owned(), labels: labels.into() },
         task: TaskSpec { containers: vec![container], ..TaskSpec::default() },
         mode: ServiceMode::Replicated { replicas: 0 },
         endpoint: Some(EndpointSpec { ports, ..EndpointSpec::default() }),

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use skep_proto::model::route;
 use skep_proto::model::service::{Protocol, PublishMode};
 
 use super::known::ClusterContext;
@@ -12,7 +11,7 @@ use crate::stack::StackService;
 /// Removes the ports of the routing mesh that another service or the gateway has, or is to get.
 pub fn settle(services: &mut [StackService], known: &ClusterContext) {
     let (gateway_ports, has_gateway) = &known.gateway;
-    let has_gateway = *has_gateway || services.iter().any(|service| route::has_any(&service.spec.annotations.labels));
+    let has_gateway = *has_gateway || services.iter().any(|service| service.spec.has_routes());
     let of_gateway = gateway_ports.iter().filter(|_| has_gateway).map(|port| (Protocol::Tcp, *port));
     let all = services.iter().flat_map(|service| &service.spec.endpoint).flat_map(|endpoint| &endpoint.ports);
     let of_hosts = all.filter(|port| port.mode == PublishMode::Host).filter_map(|p| Some((p.protocol, p.published?)));

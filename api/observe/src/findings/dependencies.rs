@@ -77,7 +77,7 @@ fn is_scaled_to_zero(service: &ServiceOverview) -> bool {
 }
 
 fn unmet(overview: &Overview, service: &ServiceOverview) -> Vec<Dependency> {
-    let mut all = dependency::read(&service.service.spec.annotations.labels).unwrap_or_default();
+    let mut all = service.service.spec.dependencies().to_vec();
     let release = service.service.release;
     let has_begun_steps =
         release.and_then(|release| release.pre_deploy).is_some_and(|run| run != PreDeployRun::default());

@@ -78,7 +78,7 @@ fn closed_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
 
 fn unreadable_routes(overview: &Overview) -> impl Iterator<Item = Finding> {
     overview.services.iter().filter_map(|service| {
-        let fault = service.routes.fault.as_ref()?;
+        let fault = service.service.spec.routing().fault.as_ref()?;
         Some(Finding {
             outcome: Outcome::Failed,
             topic: "routes-unreadable".into(),
@@ -150,7 +150,7 @@ fn revocations(overview: &Overview) -> impl Iterator<Item = Finding> {
 fn certificates(overview: &Overview) -> Vec<Finding> {
     let (mut failing, mut found) = (overview.failing_certificates.clone(), Vec::new());
     for service in overview.services.iter().take_while(|_| !overview.failing_certificates.is_empty()) {
-        for route in service.routes.served.iter().filter(|route| route.tls == Tls::Acme) {
+        for route in service.service.routes().iter().filter(|route| route.tls == Tls::Acme) {
             let Some((expires, failure)) = failing.remove(&route.host) else { continue };
             let (host, hours) = (&route.host, expires.since(overview.now).as_secs() / 3600);
             let (outcome, problem) = match hours {

@@ -17,7 +17,7 @@ const MIN_PERCENT: u64 = 20;
 
 /// Of the routes that its tasks answer.
 pub fn addresses(service: &ServiceOverview) -> Vec<String> {
-    let all = &service.routes.served;
+    let all = service.service.routes();
     all.iter().filter(|route| route.redirect_to.is_empty()).map(route::Route::address).collect()
 }
 

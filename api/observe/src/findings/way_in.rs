@@ -62,7 +62,7 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         }];
     }
     let mut found = Vec::from_iter(own.foreign().chain(own.failing()));
-    if overview.services.iter().any(|service| !service.routes.served.is_empty()) {
+    if overview.services.iter().any(|service| !service.service.routes().is_empty()) {
         let is_settled = overview.now.since(own.since) >= GRACE;
         for node in overview.nodes.iter().filter(|node| node.is_ready()) {
             found.extend(own.left_out(node, is_settled).into_iter().chain(own.cannot_float(node)));

@@ -4,8 +4,8 @@
 //! Swarm's, and pass it on to the services that they gain.
 
 use skep_proto::labels::{OBJECT_LABEL, RUN_OF_LABEL};
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{ServiceSpec, route};
 
 use super::directives::LifeCycle;
 use super::{Field, Fields, Observed, Plan, Step, Wanted, listed};
@@ -70,7 +70,7 @@ fn set(spec: &mut ServiceSpec, is_in_place: bool, of: &Wanted) {
     spec.task.restarts_in_place |= is_in_place && spec.task.can_restart_in_place();
     let condition = match spec.task.restarts_in_place {
         // What has a route is a server. What only publishes a port may be done after exit code 0, as certbot is.
-        true if has_default && route::has_any(&spec.annotations.labels) => RestartCondition::Any,
+        true if has_default && spec.has_routes() => RestartCondition::Any,
         true if has_default && spec.is_exposed() => RestartCondition::OnFailure,
         true if has_default || is_keyless => RestartCondition::None,
         false if has_default && spec.task.restart.is_none() => RestartCondition::OnFailure,

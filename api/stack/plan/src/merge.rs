@@ -2,9 +2,9 @@
 
 use std::mem::discriminant;
 
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
-use skep_proto::model::{ServiceSpec, route};
 
 use super::life_cycle::with_life_cycle;
 use super::{Drift, Field, Fields, How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl};
@@ -132,8 +132,7 @@ fn is_update_default(field: &Field, old: &ServiceSpec, new: &ServiceSpec) -> boo
         |config: &Option<UpdateConfig>| config.as_ref().is_none_or(|config| *config == UpdateConfig::default());
     let Some(update) = &new.update else { return false };
     // Until 0.4.0, only a route made a service start first.
-    let is_earlier_default =
-        old.update == Some(UpdateConfig::of_apply(UpdateOrder::StopFirst)) && !route::has_any(&new.annotations.labels);
+    let is_earlier_default = old.update == Some(UpdateConfig::of_apply(UpdateOrder::StopFirst)) && !new.has_routes();
     let is_added = (is_unset(&old.update) || is_earlier_default) && *update == UpdateConfig::of_apply(update.order);
     let is_usual = |config: &UpdateConfig| *config == UpdateConfig { order: config.order, ..UpdateConfig::default() };
     let adds_rollback = is_unset(&old.rollback) && new.rollback.as_ref().is_none_or(is_usual);

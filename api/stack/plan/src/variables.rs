@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use skep_proto::model::{ServiceSpec, route};
+use skep_proto::model::ServiceSpec;
 use skep_proto::reference::{full_image, without_digest};
 
 use super::{Loss, Observed, Wanted};
@@ -104,7 +104,7 @@ impl Part {
                 let ports = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
                 ports.map(|port| format!("{:?}", (port.address, port.published, port.target))).collect()
             }
-            Self::Routes => route::of(labels).into_iter().map(|route| route.host).collect(),
+            Self::Routes => spec.routes().iter().map(|route| route.host.clone()).collect(),
             Self::Other => Vec::new(),
         }
     }

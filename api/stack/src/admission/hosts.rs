@@ -18,7 +18,7 @@ impl Hosts {
     pub fn of(stack: &str, state: &dyn ClusterState) -> Self {
         let (mut own, mut foreign) = (BTreeSet::new(), BTreeSet::new());
         for service in state.services() {
-            let routes = state.routes_of(&service);
+            let routes = service.spec.routing();
             let served = routes.served.iter().map(|route| route.host.clone());
             let hosts = served.chain(routes.closed.iter().map(|address| address.host.clone()));
             if is_of(&service.spec.annotations, stack) {

@@ -9,8 +9,7 @@ use skep_backend::exposure::data::is_elsewhere;
 use skep_manifest::stack::STACK_LABEL;
 use skep_plan::{Wanted, origin_key};
 use skep_proto::labels::{
-    AUTOSCALE_LABEL, CANARY_LABEL, CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, REACHABLE_LABEL, ROUTE_LABEL,
-    SCHEDULE_LABEL, SUSPENDED_LABEL,
+    AUTOSCALE_LABEL, CANARY_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL, ROUTE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL,
 };
 use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
@@ -21,7 +20,7 @@ use skep_proto::model::stack::points::SINGLE_FILE;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::storage::slug;
 use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION, SHARED_NETWORK};
-use skep_proto::model::{Annotations, Labels, NetworkSpec, ServiceSpec, dependency, protection};
+use skep_proto::model::{Labels, NetworkSpec, ServiceSpec, protection};
 use skep_proto::path::clean_absolute;
 
 use super::point::{Part, Point};
@@ -65,7 +64,7 @@ pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
     }
     for spec in original.wanted.networks.values().chain(original.external_networks.values()) {
         let mut spec = NetworkSpec { ipam: Vec::new(), ..spec.clone() };
-        renamer.annotations(&mut spec.annotations);
+        renamer.annotations(&mut spec.annotations.name, &mut spec.annotations.labels);
         wanted.networks.insert(spec.annotations.name.clone(), spec);
     }
     for (file, content) in wanted.files.iter_mut().zip(&mut point.contents).filter(|(file, _)| file.has_content) {
@@ -104,19 +103,19 @@ impl Renamer<'_> {
         }
     }
 
-    fn annotations(&self, annotations: &mut Annotations) {
-        annotations.name = self.name(&annotations.name);
-        annotations.labels.insert(STACK_LABEL.to_owned(), String::new());
-        self.labels(&mut annotations.labels);
+    fn annotations(&self, name: &mut String, labels: &mut Labels) {
+        *name = self.name(name);
+        labels.insert(STACK_LABEL.to_owned(), String::new());
+        self.labels(labels);
     }
 
     fn service(&mut self, mut spec: ServiceSpec) -> Result<ServiceSpec, String> {
         let original = spec.annotations.name.clone();
-        self.annotations(&mut spec.annotations);
-        let labels = &mut spec.annotations.labels;
-        let mut dependencies = dependency::read(labels)?;
+        self.annotations(&mut spec.annotations.name, &mut spec.annotations.labels);
+        let mut dependencies = spec.checked_dependencies().map_err(ToString::to_string)?.to_vec();
         dependencies.iter_mut().for_each(|one| one.service = self.name(&one.service));
-        labels.entry(DEPENDS_ON_LABEL.to_owned()).and_modify(|text| *text = dependency::write(&dependencies));
+        spec.set_dependencies(&dependencies);
+        let labels = &mut spec.annotations.labels;
         if labels.contains_key(SCHEDULE_LABEL) {
             labels.insert(SUSPENDED_LABEL.to_owned(), "true".to_owned());
         }

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::ClusterState;
 use skep_plan::FileWanted;
-use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
-use skep_proto::model::{Annotations, FileKind, Labels, ServiceSpec, route};
+use skep_proto::model::{FileKind, Labels, ServiceSpec, route};
 
 use super::point::Point;
 use super::services;
@@ -19,26 +18,21 @@ pub fn present(point: &Point, state: &dyn ClusterState) -> Result<BTreeMap<Strin
     for document in state.documents(&Kind::ClosedRoute.prefix()) {
         let closed = document.read::<ClosedRoute>().map_err(|error| error.to_string())?.address.to_string();
         for (name, spec) in &point.wanted.services {
-            if route::of(&spec.annotations.labels).iter().any(|route| route.address() == closed && !route.has_guard()) {
+            if spec.routes().iter().any(|route| route.address() == closed && !route.has_guard()) {
                 kept.insert(name.clone(), Labels::new());
             }
         }
     }
     for service in services(state, &point.wanted.name) {
-        let Annotations { name, labels } = &service.spec.annotations;
+        let name = &service.spec.annotations.name;
         let guarded =
-            Vec::from_iter(route::of(labels).into_iter().filter(route::Route::has_guard).map(|route| route.address()));
-        let had_one = |spec: &&ServiceSpec| {
-            route::of(&spec.annotations.labels).iter().any(|route| guarded.contains(&route.address()))
-        };
+            Vec::from_iter(service.routes().iter().filter(|route| route.has_guard()).map(route::Route::address));
+        let had_one = |spec: &&ServiceSpec| spec.routes().iter().any(|route| guarded.contains(&route.address()));
         let heir = point.wanted.services.values().find(had_one).or(point.wanted.services.get(name));
         if let Some(heir) = heir
             && !guarded.is_empty()
         {
-            kept.insert(
-                heir.annotations.name.clone(),
-                labels.clone().into_iter().filter(|(key, _)| key.starts_with(ROUTE_LABEL)).collect(),
-            );
+            kept.insert(heir.annotations.name.clone(), service.spec.route_labels());
         }
     }
     Ok(kept)
@@ -49,8 +43,7 @@ pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String
     let mut notes = Vec::new();
     for (name, spec) in &mut point.wanted.services {
         let (Some(routes), before) = (present.get(name), spec.annotations.labels.clone()) else { continue };
-        spec.annotations.labels.retain(|key, _| !key.starts_with(ROUTE_LABEL));
-        spec.annotations.labels.extend(routes.clone());
+        spec.set_route_labels(routes.clone());
         if routes.is_empty() {
             notes.push(format!("{name} has no route until the next apply, because the backup lacks its later guard"));
         } else if before != spec.annotations.labels {

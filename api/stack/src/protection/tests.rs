@@ -1,5 +1,5 @@
 use skep_proto::model::document::{Kind, Stored};
-use skep_proto::model::route::{self, closed::ClosedRoute};
+use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::stack::StackChange;
 use skep_proto::model::stack::points::{Points, Restore, Work};
 use skep_proto::model::stack::policy::Policy;
@@ -95,7 +95,7 @@ fn a_guard_that_is_newer_than_the_point_stays_also_under_another_name() {
 #[test]
 fn a_closed_path_returns_only_with_a_guard() {
     for (guard, served) in [("", 0), (", allow: 192.0.2.0/24", 1)] {
-        let routes = |point: &Point| route::of(&point.wanted.services["demo_web"].annotations.labels);
+        let routes = |point: &Point| point.wanted.services["demo_web"].routes().to_vec();
         let mut cluster = Cluster::new();
         cluster.apply(&SHOP.replace("port: 80}", &format!("port: 80{guard}}}")));
         let mut point = point(&cluster);

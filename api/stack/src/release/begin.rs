@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_plan::{Plan, Step};
-use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::dependency::Condition;
 use skep_proto::model::document::Stored;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Part, Release, State};
@@ -144,9 +144,9 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     }
     let mut specs = BTreeMap::from_iter(present.iter().map(|one| (&one.spec.annotations.name, &one.spec)));
     specs.extend(crate::one_offs::written(plan));
-    let dependencies = specs.values().flat_map(|spec| dependency::read(&spec.annotations.labels).unwrap_or_default());
+    let dependencies = specs.values().flat_map(|spec| spec.dependencies());
     let awaited = dependencies.filter(|one| one.condition != Condition::Started);
-    let awaited = BTreeSet::from_iter(awaited.map(|one| one.service));
+    let awaited = BTreeSet::from_iter(awaited.map(|one| &one.service));
     let running = BTreeSet::from_iter(replaced.iter().filter_map(|one| match &one.earlier {
         Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
         Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),

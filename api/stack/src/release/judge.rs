@@ -7,7 +7,7 @@ use skep_backend::state::{ClusterState, Rollout};
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::{Cause, Failure, Part};
-use skep_proto::model::{Service, Timestamp, dependency};
+use skep_proto::model::{Service, Timestamp};
 
 use super::StoredRelease;
 use super::status::{ServiceStatus, end_of};
@@ -91,11 +91,6 @@ impl Member {
         let has_no_process = self.service.spec.mode.is_job() || self.rollout.wanted == 0;
         !is_watched && (has_no_process || now >= self.rollout.ready_at.after(STABLE))
     }
-
-    fn dependencies(&self) -> Vec<String> {
-        let all = dependency::read(&self.service.spec.annotations.labels).unwrap_or_default();
-        all.into_iter().map(|found| found.service).collect()
-    }
 }
 
 /// `since` is when its specs came into force.
@@ -123,7 +118,8 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
     let members = others;
     let unready = members.iter().filter(|member| !member.is_ready());
     // The others probably wait for that one.
-    let unready = unready.min_by_key(|member| (!member.rollout.may_be_converting, member.dependencies().len()));
+    let unready =
+        unready.min_by_key(|member| (!member.rollout.may_be_converting, member.service.spec.dependencies().len()));
     let Some(late) = unready.or_else(|| members.iter().find(|member| !member.is_stable(now))) else {
         return of_one_off.map_or(Verdict::Succeeded, |failure| Verdict::Failed(Box::new(failure)));
     };
@@ -156,8 +152,9 @@ fn cause(member: &Member, part: Part, all: &[Member], (since, now): (Timestamp, 
 
 /// Whether a failure at that time may be due to a service of the same release that was still starting.
 fn may_await_others(member: &Member, all: &[Member], at: Timestamp) -> bool {
-    let dependencies = member.dependencies();
-    let may_be_needed = |other: &&Member| other.has_storage() || dependencies.iter().any(|name| name == other.name());
+    let dependencies = member.service.spec.dependencies();
+    let may_be_needed =
+        |other: &&Member| other.has_storage() || dependencies.iter().any(|one| one.service == other.name());
     let mut others = all.iter().filter(|other| other.name() != member.name()).filter(may_be_needed);
     others
         .any(|other| if other.is_ready() { at < other.rollout.ready_at.after(WARM_UP) } else { other.rollout.is_busy })
@@ -172,7 +169,8 @@ fn failure(state: &dyn ClusterState, member: &Member, cause: Cause, (began, now)
     let recent = |of: &Member| {
         of.rollout.failed.or(of.rollout.last_failure.filter(|(at, _)| *at >= began).map(|(_, task)| task))
     };
-    let of_dependency = || member.dependencies().iter().find_map(|name| recent(&Member::of(state, name, now)?));
+    let of_dependency =
+        || member.service.spec.dependencies().iter().find_map(|one| recent(&Member::of(state, &one.service, now)?));
     let task = recent(member).or_else(of_dependency).and_then(|id| state.task(id));
     let message = || member.service.update_status.as_ref().map(|status| status.message.clone()).unwrap_or_default();
     let detail = match (cause, &task) {

@@ -11,7 +11,7 @@ use skep_plan::{Refusal, Wanted};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Service, ServiceSpec, route};
+use skep_proto::model::{Service, ServiceSpec};
 
 use super::ServiceStatus;
 use crate::record::{Object, Target};
@@ -108,10 +108,8 @@ pub async fn note_dead_routes(surveys: &dyn Surveys, state: &dyn ClusterState, s
 
 /// The old and the new port of each route that gets another.
 fn rerouted(old: &ServiceSpec, new: &ServiceSpec) -> Vec<(u16, u16)> {
-    let ports = |spec: &ServiceSpec| {
-        let forwarded = route::of(&spec.annotations.labels).into_iter().filter(|route| route.redirect_to.is_empty());
-        BTreeMap::from_iter(forwarded.map(|route| (route.address(), route.port)))
-    };
+    let ports =
+        |spec: &ServiceSpec| BTreeMap::from_iter(spec.forwarded_routes().map(|route| (route.address(), route.port)));
     let before = ports(old);
     ports(new)
         .into_iter()

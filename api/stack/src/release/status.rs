@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
 use skep_docker_json::spec::service::update_word;
-use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
@@ -159,7 +158,8 @@ fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
     } else if task.is_stopped() {
         Some("its container was stopped".to_owned())
     } else if task.desired == TaskState::Ready {
-        Some(format!("waits for {}", service.spec.annotations.labels.get(DEPENDS_ON_LABEL)?.replace(',', ", ")))
+        let awaited = Vec::from_iter(service.spec.dependencies().iter().map(ToString::to_string));
+        (!awaited.is_empty()).then(|| format!("waits for {}", awaited.join(", ")))
     } else if task.status.state == TaskState::Starting {
         let ports = Vec::from_iter(AwaitedPorts::of(&service.spec, true)?.ports.iter().map(u16::to_string));
         Some(format!("waits until it is healthy or listens on port {}", ports.join(", ")))

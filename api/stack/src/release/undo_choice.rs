@@ -18,7 +18,7 @@ use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::FailureAction;
 use skep_proto::model::stack::release::{Part, Undo};
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{ServiceSpec, Timestamp, dependency, route};
+use skep_proto::model::{ServiceSpec, Timestamp, route};
 use skep_proto::reference::Reference;
 
 use super::StoredRelease;
@@ -117,9 +117,8 @@ fn has_failed(member: &Member, part: Part, culprit: &str) -> bool {
 /// Whether the new version cannot start before `one_off` has completed. Its own update fails with the one-off, a moment
 /// before or after the release does.
 fn awaits_completion(member: &Member, one_off: &str) -> bool {
-    let dependencies = dependency::read(&member.service.spec.annotations.labels).unwrap_or_default();
     let is_awaited = |one: &Dependency| one.service == one_off && one.condition == Condition::CompletedSuccessfully;
-    !member.rollout.has_started && dependencies.iter().any(is_awaited)
+    !member.rollout.has_started && member.service.spec.dependencies().iter().any(is_awaited)
 }
 
 /// It may be a migration, which must not be cut short.
@@ -129,12 +128,12 @@ fn is_running_one_off(member: &Member) -> bool {
 
 /// See [`Undo::closed`].
 pub(super) fn closed_routes(state: &dyn ClusterState, one: &StoredRelease, undo: &Undo) -> BTreeSet<String> {
-    let removed = undo.removed.iter().filter_map(|name| state.service_named(name));
-    let routes = removed.flat_map(|service| route::of(&service.spec.annotations.labels));
-    let mut closed = BTreeSet::from_iter(routes.filter(route::Route::has_guard).map(|route| route.address()));
+    let removed = Vec::from_iter(undo.removed.iter().filter_map(|name| state.service_named(name)));
+    let routes = removed.iter().flat_map(|service| service.spec.routes());
+    let mut closed = BTreeSet::from_iter(routes.filter(|route| route.has_guard()).map(route::Route::address));
     let replaced = Replaced::all(state, one);
     let restored = replaced.iter().filter(|(_, old)| undo.restored.contains(&old.name));
-    for served in restored.filter_map(|(_, old)| old.service()).flat_map(|spec| route::of(&spec.annotations.labels)) {
+    for served in restored.filter_map(|(_, old)| old.service()).flat_map(ServiceSpec::routes) {
         closed.remove(&served.address());
     }
     closed
@@ -163,7 +162,7 @@ fn keep_together(undo: &mut Undo, state: &dyn ClusterState, earlier: &BTreeMap<&
                 share_entrance(old, other) || (share_storage(old, other) && !was_shared && !is_shared)
             };
             staying.iter().any(|other| is_in_the_way(&other.spec))
-                || (*name != culprit && dependencies(old).iter().any(is_gone))
+                || (*name != culprit && old.dependencies().iter().any(|one| is_gone(&one.service)))
         };
         let blocked = Vec::from_iter(undo.restored.iter().filter(cannot_return).cloned());
         if blocked.is_empty() {
@@ -187,14 +186,9 @@ fn is_same_program(container: &FoundContainer, stack: &str, spec: &ServiceSpec) 
         && spec.task.images().next().and_then(version) == version(&container.image)
 }
 
-fn dependencies(spec: &ServiceSpec) -> Vec<String> {
-    dependency::read(&spec.annotations.labels).unwrap_or_default().into_iter().map(|found| found.service).collect()
-}
-
 /// Whether both need one published port or one route.
 fn share_entrance(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    let routes =
-        |spec: &ServiceSpec| BTreeSet::from_iter(route::of(&spec.annotations.labels).iter().map(route::Route::address));
+    let routes = |spec: &ServiceSpec| BTreeSet::from_iter(spec.routes().iter().map(route::Route::address));
     one.ports().any(|port| other.ports().any(|own| own.overlaps(port))) || !routes(one).is_disjoint(&routes(other))
 }
 

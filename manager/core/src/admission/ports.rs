@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_cluster::ControlError;
 use skep_proto::labels::DOCUMENT_LABEL;
 use skep_proto::model::service::{Endpoint, PortConfig, PublishMode};
-use skep_proto::model::{Service, ServiceSpec, route};
+use skep_proto::model::{Service, ServiceSpec};
 
 use super::refusal::to_control_error;
 use crate::allocator::owners::{Owner, gateway_ports, number, owners};
@@ -73,7 +73,7 @@ pub fn conflicts<'a, 's>(
             is_other(by) && port.overlaps(theirs) && [port.mode, theirs.mode].contains(&PublishMode::Ingress)
         }
         Owner::NodePort => !old.is_some_and(|old| old.ports().any(|own| number(own) == number(port))),
-        Owner::Gateway => route::has_any(&spec.annotations.labels) || state.routes().any(|(_, by)| is_other(by)),
+        Owner::Gateway => spec.has_routes() || state.routes().any(|(_, by)| is_other(by)),
         Owner::Cluster(_) => !port.address.is_some_and(|address| address.is_loopback()),
         Owner::Program(_, own) => own.contests(port),
     };
@@ -85,7 +85,7 @@ pub fn conflicts<'a, 's>(
 /// The services that stand between the spec and its ports, or between its routes and the ports of the gateway.
 pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
     let mut found = Vec::from_iter(conflicts(spec, None, state).into_iter().map(|(_, owner)| owner));
-    if route::has_any(&spec.annotations.labels) && !state.has_routes() {
+    if spec.has_routes() && !state.has_routes() {
         let needed = gateway_ports(state);
         found.extend(owners(state).filter(|(number, _)| needed.contains(number)).map(|(_, owner)| owner));
     }

@@ -10,18 +10,18 @@ use std::collections::BTreeSet;
 
 use sha2::{Digest, Sha256};
 use skep_cluster::ControlError;
-use skep_proto::labels::{DOCUMENT_LABEL, ROUTE_LABEL, STACK_LABEL, family};
+use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::route::closed::ClosedRoute;
-use skep_proto::model::route::{self, Route, RouteAddress};
+use skep_proto::model::route::{Route, RouteAddress};
 use skep_proto::model::{Document, DocumentId, Meta, Service, ServiceSpec};
 
 use crate::store::{Change, State};
 
 pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Result<(), ControlError> {
     // Another release has stored these labels, and their paths answer 503.
-    if old.is_some_and(|old| are_same(old, spec)) && route::read(&spec.annotations.labels).is_err() {
+    if old.is_some_and(|old| old.has_routes_of(spec)) && spec.routing().fault.is_some() {
         return Ok(());
     }
     crate::gateway::check(spec, state).map_err(ControlError::InvalidArgument)
@@ -29,7 +29,7 @@ pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Re
 
 /// The services that have one of its hosts and paths.
 pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
-    route::of(&spec.annotations.labels).iter().flat_map(|route| state.route_owners(route)).collect()
+    spec.routes().iter().flat_map(|route| state.route_owners(route)).collect()
 }
 
 /// The changes that go with the removal of a service.
@@ -37,7 +37,7 @@ pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
     if !state.supports(Feature::Stacks) {
         return Vec::new();
     }
-    let (routes, labels) = (state.service_routes(service.id), &service.spec.annotations.labels);
+    let (routes, labels) = (service.spec.routing(), &service.spec.annotations.labels);
     let close = |address: RouteAddress| {
         let (id, stack) = (id_of(&address.to_string()), labels.get(STACK_LABEL).cloned().unwrap_or_default());
         let content = ClosedRoute { address, service: service.spec.annotations.name.clone(), stack }.content();
@@ -57,11 +57,11 @@ pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
 
 /// The changes that go with an update.
 pub fn open_dropped(old: &Service, spec: &ServiceSpec, state: &State) -> Vec<Change> {
-    if are_same(&old.spec, spec) {
+    if old.spec.has_routes_of(spec) {
         return Vec::new();
     }
     let addresses = |routes: &[Route]| BTreeSet::from_iter(routes.iter().map(Route::address));
-    let dropped = &addresses(&state.service_routes(old.id).served) - &addresses(&route::of(&spec.annotations.labels));
+    let dropped = &addresses(old.routes()) - &addresses(spec.routes());
     dropped.iter().filter_map(|address| closed(address, state)).map(Change::delete).collect()
 }
 
@@ -80,10 +80,6 @@ pub fn open(address: &str, state: &State) -> Result<Change, ControlError> {
 
 pub fn closed<'a>(address: &str, state: &'a State) -> Option<&'a Document> {
     state.documents().get(id_of(address)).map(|document| &**document)
-}
-
-fn are_same(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    family(&old.annotations.labels, ROUTE_LABEL).eq(family(&new.annotations.labels, ROUTE_LABEL))
 }
 
 /// An address may be longer than the name of a document.

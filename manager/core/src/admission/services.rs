@@ -261,7 +261,7 @@ fn resolve_networks(spec: &mut ServiceSpec, state: &State) -> Result<(), Control
 fn read_settings(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), ControlError> {
     settings::normalise_service(spec);
     mistakes::check_service(spec, before)
-        .and_then(|()| settings::check_values(&spec.annotations.labels, before.map(|spec| &spec.annotations.labels)))
+        .and_then(|()| settings::check_values(&spec.annotations.labels, before.map(|spec| &*spec.annotations.labels)))
         .map_err(ControlError::InvalidArgument)
 }
 

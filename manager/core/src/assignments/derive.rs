@@ -218,7 +218,7 @@ fn container_name(view: &dyn ClusterView, task: &TaskFacts) -> Option<String> {
 pub fn is_in_mesh(service: &Service) -> bool {
     service.endpoint.ports.iter().any(|port| port.mode == PublishMode::Ingress && port.published.is_some())
         || service.spec.order.is_some_and(|order| order.is_in_mesh)
-        || skep_proto::model::route::has_any(&service.spec.annotations.labels)
+        || service.spec.has_routes()
 }
 
 /// Whether a node with these networks resolves or publishes this service.

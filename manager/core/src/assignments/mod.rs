@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
-use skep_proto::model::route::ServiceRoutes;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::NetworkAttachment;
@@ -80,9 +79,6 @@ pub trait ClusterView: Send + Sync {
     /// `None` for a service without routes.
     fn routed(&self, _service: &Service) -> Option<RoutedService> {
         None
-    }
-    fn service_routes(&self, service: &Service) -> Arc<ServiceRoutes> {
-        Arc::new(ServiceRoutes::of(&service.spec.annotations.labels))
     }
     /// The records of all certificates, the closed paths, and the routes of all Ingresses.
     fn gateway_documents(&self) -> Vec<DocumentId> {

@@ -98,10 +98,6 @@ impl ClusterView for State {
         crate::gateway::orders::service(self, service)
     }
 
-    fn service_routes(&self, service: &Service) -> Arc<route::ServiceRoutes> {
-        Self::service_routes(self, service.id)
-    }
-
     fn gateway_documents(&self) -> Vec<DocumentId> {
         let prefix = DocumentKind::Certificate.prefix();
         self.documents()
@@ -148,10 +144,10 @@ impl ClusterView for State {
         let services = Self::services(self);
         let shared = Self::spec(self, services.reference(key.service)?, key.version)?;
         let current = services.get(key.service)?;
-        let mut service_labels = shared.service.spec.annotations.labels.clone();
+        let mut service_labels = shared.service.spec.annotations.labels.to_labels();
         // A route, which needs the task link, may have been added without a new spec.
         let is_step = skep_proto::model::release::is_step(key.version);
-        if route::has_any(&current.spec.annotations.labels) && !route::has_any(&service_labels) && !is_step {
+        if current.spec.has_routes() && !route::has_any(&service_labels) && !is_step {
             service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());
         }
         let (mut task, logins) = ((*shared.task).clone(), Logins::of(self.document_at(&Logins::path()).as_deref()));

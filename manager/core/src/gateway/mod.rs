@@ -29,17 +29,16 @@ use crate::store::State;
 pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
     route::check(spec)?;
     let labels = &spec.annotations.labels;
-    if route::has_any(labels) || autoscale::has_any(labels) || CanaryRules::of(spec).is_some() {
+    if spec.has_routes() || autoscale::has_any(labels) || CanaryRules::of(spec).is_some() {
         check_managers(state)?;
     }
-    if route::has_any(labels) && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
+    if spec.has_routes() && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
         return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
     }
-    let routes = route::of(labels);
-    check_filters_version(spec, &routes, state)?;
+    check_filters_version(spec, state)?;
     // The planner of Kubernetes objects does not choose its Secrets, and a route must not stop a workload. The gateway
     // keeps such a route closed.
-    let checked = if labels.contains_key(DOCUMENT_LABEL) { Vec::new() } else { routes };
+    let checked = if labels.contains_key(DOCUMENT_LABEL) { &[] } else { spec.routes() };
     // A service keeps a wildcard that it has when the settings change, so that it can still be updated.
     let is_new = |route: &Route| !state.routes_of(&route.host).iter().any(|(known, _)| known.needs_dns());
     let lacks_dns =
@@ -93,10 +92,9 @@ pub fn source(state: &State, host: &str) -> Tls {
 
 /// A node of an earlier release runs no gateway while a route has later options ([`orders::settings`]). So the first such
 /// route is refused while that would end one.
-fn check_filters_version(spec: &ServiceSpec, routes: &[Route], state: &State) -> Result<(), String> {
-    let Some(route) = routes.iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
-    let stored = state.services().named(&spec.annotations.name).map(|own| state.service_routes(own.id));
-    if stored.is_some_and(|stored| stored.served == routes) {
+fn check_filters_version(spec: &ServiceSpec, state: &State) -> Result<(), String> {
+    let Some(route) = spec.routes().iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
+    if state.services().named(&spec.annotations.name).is_some_and(|stored| stored.routes() == spec.routes()) {
         return Ok(());
     }
     let is_earlier = |node: &&Arc<Node>| !node.supports(Feature::RouteFilters);

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::labels::ROUTE_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::constraint;
@@ -48,22 +47,21 @@ pub(super) fn needs_filters_version(state: &State) -> bool {
 
 pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
     let all = &service.spec.annotations.labels;
-    if service.pending_delete || !route::has_any(all) {
+    if service.pending_delete || !service.spec.has_routes() {
         return None;
     }
-    let labels = all.iter().filter(|(key, _)| key.starts_with(ROUTE_LABEL)).map(|(k, v)| (k.clone(), v.clone()));
     let content = |name: &str| Some((name.to_owned(), Confidential(super::secrets::read(state, name).ok()?)));
     let requests = Autoscale::of(&service.spec).and_then(|autoscale| autoscale.requests);
     let release = service.canary.zip(canary::share(service));
     Some(RoutedService {
         id: service.id,
         name: service.spec.annotations.name.clone(),
-        labels: labels.collect(),
+        labels: service.spec.route_labels(),
         secrets: BTreeSet::from_iter(route::secrets(all)).into_iter().filter_map(content).collect(),
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),
         earlier_ports: earlier_ports(service),
-        reserved: state.service_routes(service.id).closed.clone(),
+        reserved: service.spec.routing().closed.clone(),
         backends: Vec::new(),
     })
 }
@@ -84,9 +82,8 @@ fn earlier_ports(service: &Service) -> BTreeMap<String, u16> {
         |status: &UpdateStatus| matches!(status.state, UpdateState::Completed | UpdateState::RollbackCompleted);
     let is_updating = service.update_status.as_ref().is_some_and(|status| !is_over(status));
     let Some(previous) = service.previous.as_ref().filter(|_| is_updating) else { return BTreeMap::new() };
-    let ports = |spec: &ServiceSpec| {
-        BTreeMap::from_iter(route::of(&spec.annotations.labels).iter().map(|route| (route.address(), route.port)))
-    };
+    let ports =
+        |spec: &ServiceSpec| BTreeMap::from_iter(spec.routes().iter().map(|route| (route.address(), route.port)));
     let (mut earlier, present) = (ports(&previous.spec), ports(&service.spec));
     earlier.retain(|address, port| present.get(address).is_some_and(|now| now != port));
     earlier

@@ -64,9 +64,7 @@ pub(crate) fn lacks_authenticator(state: &State, guarded: &Route) -> Option<Stri
     let auth = guarded.forward_auth()?;
     let serves = |route: &Route| auth.is_served_by(route, guarded);
     let is_served = match &auth.server {
-        Server::Service(name, _) => {
-            state.services().named(name).is_some_and(|own| state.service_routes(own.id).served.iter().any(serves))
-        }
+        Server::Service(name, _) => state.services().named(name).is_some_and(|own| own.routes().iter().any(serves)),
         Server::Host(_) | Server::SameHost => state.routes_of(auth.host(guarded)?).iter().any(|(own, _)| serves(own)),
     };
     (!is_served).then(|| auth.explain_missing(guarded))

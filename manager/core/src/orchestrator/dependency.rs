@@ -11,7 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::model::dependency::{self, Condition, Dependency};
+use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp};
@@ -44,7 +44,8 @@ pub(super) fn delays_restart(state: &State, service: &Service, now: Timestamp) -
 /// The name of a service whose condition is not met, and will not be without a change.
 pub(super) fn failed(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let mut all = unmet(state, service);
-    all.find(|(_, other)| other.is_some_and(|other| has_failed(state, other, now))).map(|(found, _)| found.service)
+    all.find(|(_, other)| other.is_some_and(|other| has_failed(state, other, now)))
+        .map(|(found, _)| found.service.clone())
 }
 
 /// Whether it is a single one-off whose completion another service waits for.
@@ -56,16 +57,11 @@ pub(super) fn is_migration(state: &State, service: &Service) -> bool {
     spec.mode == ServiceMode::Replicated { replicas: 1 }
         && spec.update.is_none()
         && spec.task.restart.as_ref().is_some_and(|policy| policy.condition != RestartCondition::Any)
-        && state
-            .services()
-            .values()
-            .any(|other| dependency::read(&other.spec.annotations.labels).is_ok_and(|all| all.iter().any(awaits)))
+        && state.services().values().any(|other| other.spec.dependencies().iter().any(awaits))
 }
 
-fn unmet<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = (Dependency, Option<&'a Service>)> + use<'a> {
-    // An invalid label was refused when the service was created.
-    let dependencies = dependency::read(&service.spec.annotations.labels).unwrap_or_default();
-    dependencies.into_iter().filter_map(|dependency| {
+fn unmet<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = (&'a Dependency, Option<&'a Service>)> {
+    service.spec.dependencies().iter().filter_map(|dependency| {
         let found = state.services().named(&dependency.service).filter(|s| !s.pending_delete).map(|s| &**s);
         let is_unmet = found.map_or(dependency.is_required, |other| !is_met(state, other, dependency.condition));
         is_unmet.then_some((dependency, found))

@@ -14,7 +14,6 @@ mod tests;
 
 use std::time::Duration;
 
-use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, PreDeployRun, Release};
 use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
@@ -70,7 +69,7 @@ pub fn is_held(state: &State, service: &Service) -> bool {
 }
 
 fn has_dependencies(spec: &ServiceSpec) -> bool {
-    spec.annotations.labels.contains_key(DEPENDS_ON_LABEL)
+    !spec.dependencies().is_empty()
 }
 
 fn run_of(service: &Service) -> Option<PreDeployRun> {

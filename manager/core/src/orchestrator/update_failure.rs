@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use skep_proto::model::dependency::{self, Condition};
+use skep_proto::model::dependency::Condition;
 use skep_proto::model::service::UpdateConfig;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, TaskState, Timestamp};
@@ -61,7 +61,7 @@ pub(super) fn in_network_of<'a>(state: &'a State, owner: &'a Service) -> impl It
 fn is_dependency_starting(input: &Input<'_>, at: Timestamp) -> bool {
     let (state, services) = (input.state, input.state.services());
     let last_spec = input.service.previous.as_ref().map_or(0, |previous| previous.spec_version);
-    let dependencies = dependency::read(&input.service.spec.annotations.labels).unwrap_or_default();
+    let dependencies = input.service.spec.dependencies();
     let unawaited = dependencies.iter().filter(|one| one.condition == Condition::Started);
     let changed = unawaited.filter_map(|one| services.named(&one.service)).filter(|one| one.spec_version > last_spec);
     let mut rows = changed.filter_map(|one| services.reference(one.id)).flat_map(|one| state.rows_of_service(one));

@@ -74,8 +74,6 @@ pub(super) struct Derived {
     /// Ports of the routing mesh, with the service.
     pub ingress_ports: OrdMap<(Protocol, u16, Option<IpAddr>), u32>,
     pub routes: imbl::OrdMap<super::routes::RouteKey, std::sync::Arc<skep_proto::model::route::Route>>,
-    /// The same by the handle of their service.
-    pub service_routes: imbl::OrdMap<u32, std::sync::Arc<skep_proto::model::route::ServiceRoutes>>,
     /// Networks by VXLAN identifier.
     pub vnis: OrdMap<u32, NetworkId>,
     pub claims: Claims,

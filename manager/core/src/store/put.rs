@@ -212,7 +212,7 @@ impl State {
         let same_tasks = if self.supports(Feature::Documents) { same_tasks_apart_from_names } else { same_tasks };
         let is_open = |id| self.networks.get(id).is_some_and(|network| !network.spec.internal);
         let needs_link = |spec: &skep_proto::model::ServiceSpec| {
-            let is_routed = self.supports(Feature::Gateway) && route::has_any(&spec.annotations.labels);
+            let is_routed = self.supports(Feature::Gateway) && spec.has_routes();
             uses_mesh_alone(spec, is_routed, is_open)
         };
         let same_links = |old, new| !self.supports(Feature::MeshLink) || needs_link(old) == needs_link(new);
@@ -355,7 +355,7 @@ impl State {
     /// Removes a service's ports and addresses from the indexes.
     fn release_service(&mut self, old: &Service) {
         if let Some(at) = self.services.reference(old.id) {
-            self.derived.remove_routes(at.handle());
+            self.derived.remove_routes(old, at.handle());
         }
         for port in mesh_ports(old) {
             self.derived.ingress_ports.remove(&port);

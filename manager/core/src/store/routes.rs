@@ -3,35 +3,27 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use skep_proto::labels::{ROUTE_LABEL, family};
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
-use skep_proto::model::route::{self, Route, ServiceRoutes};
+use skep_proto::model::route::Route;
 use skep_proto::model::service::Protocol;
-use skep_proto::model::{Document, Service, ServiceId};
+use skep_proto::model::{Document, Service};
 
 use super::derived::Derived;
 use super::put::mesh_ports;
-use super::{Reference, Refusal, State, host_ports};
+use super::{Refusal, State, host_ports};
 
 /// Host and address of a route, and the handle of its service.
 pub(super) type RouteKey = (String, String, u32);
 
 impl Derived {
-    /// The only place where managers read the routes of a stored service from its labels.
     pub(super) fn add_routes(&mut self, service: &Service, handle: u32) {
-        let labels = &service.spec.annotations.labels;
-        if service.pending_delete || !route::has_any(labels) {
-            return;
-        }
-        let routes = ServiceRoutes::of(labels);
-        self.routes.extend(routes.served.iter().map(|route| (key(route, handle), Arc::new(route.clone()))));
-        self.service_routes.insert(handle, Arc::new(routes));
+        self.routes.extend(service.routes().iter().map(|route| (key(route, handle), Arc::new(route.clone()))));
     }
 
-    pub(super) fn remove_routes(&mut self, handle: u32) {
-        for route in self.service_routes.remove(&handle).iter().flat_map(|routes| &routes.served) {
+    pub(super) fn remove_routes(&mut self, service: &Service, handle: u32) {
+        for route in service.routes() {
             self.routes.remove(&key(route, handle));
         }
     }
@@ -65,14 +57,6 @@ impl State {
         self.documents().named_with_prefix(Kind::ClosedRoute.resource())
     }
 
-    /// None for a service that is being removed.
-    pub fn service_routes(&self, id: ServiceId) -> Arc<ServiceRoutes> {
-        self.services
-            .reference(id)
-            .and_then(|at| self.derived.service_routes.get(&at.handle()).cloned())
-            .unwrap_or_default()
-    }
-
     /// The services that have the route's host and path, and do not share it in its group.
     pub fn route_owners(&self, route: &Route) -> Vec<&Service> {
         let all = self.derived.routes.range(key(route, 0)..=key(route, u32::MAX));
@@ -101,17 +85,15 @@ impl State {
         if service.pending_delete || !self.supports(Feature::Gateway) {
             return Ok(());
         }
-        let labels = &service.spec.annotations.labels;
-        let is_same =
-            old.is_some_and(|old| family(&old.spec.annotations.labels, ROUTE_LABEL).eq(family(labels, ROUTE_LABEL)));
-        let routes = if is_same { Vec::new() } else { route::of(labels) };
+        let is_same = old.is_some_and(|old| old.spec.has_routes_of(&service.spec));
+        let routes = if is_same { &[] } else { service.routes() };
         routes.iter().try_for_each(|route| self.check_owner(route, service))?;
         let is_first = !routes.is_empty() && !self.has_routes();
         let others = self.services.values().filter(|other| is_first && other.id != service.id).map(|other| &**other);
         // What was stored before this version stays as it is.
         let has_news = !routes.is_empty() || old.is_none_or(|old| old.spec.endpoint != service.spec.endpoint);
         let is_own = |handle: u32| self.services.at(handle).is_some_and(|own| own.id == service.id);
-        let will_run = route::has_any(labels) || self.derived.routes.keys().any(|(.., handle)| !is_own(*handle));
+        let will_run = service.spec.has_routes() || self.derived.routes.keys().any(|(.., handle)| !is_own(*handle));
         if has_news && will_run { check_ports(&self.gateway(), others.chain([service])) } else { Ok(()) }
     }
 

@@ -433,7 +433,7 @@ impl State {
             },
             service: service.map(|s| s.id),
             service_name: spec.map(|s| s.service.spec.annotations.name.clone()).unwrap_or_default(),
-            service_labels: spec.map(|s| s.service.spec.annotations.labels.clone()).unwrap_or_default(),
+            service_labels: spec.map(|s| s.service.spec.annotations.labels.to_labels()).unwrap_or_default(),
             slot: row.slot,
             node: row.node.and_then(|n| self.nodes.at(n.handle())).map(|n| n.id),
             spec: spec.map(|s| s.task.clone()).unwrap_or_default(),

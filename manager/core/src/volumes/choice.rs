@@ -230,7 +230,7 @@ pub(super) fn mounted(state: &State, node: &Node) -> BTreeSet<String> {
             let mut context = TaskContext {
                 service_id: service.id.to_string(),
                 service_name: service.spec.annotations.name.clone(),
-                service_labels: service.spec.annotations.labels.clone(),
+                service_labels: service.spec.annotations.labels.to_labels(),
                 node_id: node.id.to_string(),
                 hostname: node.description.hostname.clone(),
                 ..TaskContext::default()

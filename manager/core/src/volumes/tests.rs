@@ -306,7 +306,7 @@ fn the_label_lets_a_waiting_task_move_and_its_new_copy_becomes_the_current_one()
     world.update_node(home, |node| node.spec.availability = Availability::Drain);
     world.settle();
     world.update_service(id, |service| {
-        service.spec.annotations.labels = [(VOLUME_POLICY_LABEL.into(), MOVE.into())].into()
+        service.spec.annotations.labels = [(VOLUME_POLICY_LABEL.into(), MOVE.into())].into_iter().collect()
     });
     world.settle();
     assert_eq!(world.homes(id), ["n2"]);

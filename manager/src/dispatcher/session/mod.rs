@@ -372,7 +372,7 @@ impl AgentSession {
     fn time_for_requests(&self, task: TaskId) -> Duration {
         let (view, is_busy) = (self.serving.store.view(), lock(&self.serving.router).is_busy(task));
         let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
-        let routes = service.into_iter().flat_map(|service| view.service_routes(&service).served.clone());
+        let routes = service.iter().flat_map(|service| service.routes());
         routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.serving.timing.drain)
     }
 

@@ -210,7 +210,7 @@ impl Reconciler for Hosts {
             } else if object.kind == store::Kind::Service
                 && let Some(service) = state.services().at(object.handle)
             {
-                hosts.extend(state.service_routes(service.id).served.iter().map(|route| route.host.clone()));
+                hosts.extend(service.routes().iter().map(|route| route.host.clone()));
             }
         }
         hosts

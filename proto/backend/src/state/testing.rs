@@ -163,7 +163,7 @@ impl ServiceBuilder<'_> {
             meta: Meta { version: Version(1), created_at: at, updated_at: at },
             service: Some(service.id),
             service_name: service.spec.annotations.name.clone(),
-            service_labels: service.spec.annotations.labels.clone(),
+            service_labels: service.spec.annotations.labels.to_labels(),
             slot,
             node: world.nodes.iter().find(|n| n.description.hostname == node).map(|n| n.id),
             spec: Arc::new(service.spec.task.clone()),

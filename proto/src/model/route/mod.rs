@@ -23,7 +23,7 @@ use self::filters::Filters;
 use self::filters::forward_auth::ForwardAuth;
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
-pub use read::{parse_network, read, read_named};
+pub use read::{parse_network, read};
 
 /// Routes of one service at most.
 pub const MAX_ROUTES: usize = 1000;
@@ -64,10 +64,12 @@ pub struct Route {
     pub filters: Option<Arc<Filters>>,
 }
 
-/// The routes of a service. Managers read its labels when it is written, and keep this beside it.
+/// The routes of a service. [`ServiceSpec::routing`] has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceRoutes {
     pub served: Vec<Route>,
+    /// For each of them, the name of its label: `api` for `skep.route.api`, and empty for `skep.route`.
+    pub names: Vec<String>,
     /// Why the labels cannot be read. Only another release stores such labels.
     pub fault: Option<String>,
     /// The hosts and paths that unreadable labels name. They may have guards, so they answer 503.
@@ -107,9 +109,12 @@ pub enum Tls {
 
 impl ServiceRoutes {
     pub fn of(labels: &Labels) -> Self {
-        match read(labels) {
-            Ok(served) => Self { served, ..Self::default() },
-            Err(fault) => Self { served: Vec::new(), fault: Some(fault), closed: read::addresses(labels) },
+        match read::read_named(labels) {
+            Ok(all) => {
+                let (names, served) = all.into_iter().map(|(name, route)| (name.to_owned(), route)).unzip();
+                Self { served, names, ..Self::default() }
+            }
+            Err(fault) => Self { fault: Some(fault), closed: read::addresses(labels), ..Self::default() },
         }
     }
 }
@@ -195,11 +200,6 @@ pub fn has_any(labels: &Labels) -> bool {
     family(labels, ROUTE_LABEL).next().is_some()
 }
 
-/// For a spec on its way to admission, which refuses unreadable labels. A stored service has [`ServiceRoutes`].
-pub fn of(labels: &Labels) -> Vec<Route> {
-    read(labels).unwrap_or_default()
-}
-
 /// The name of the secret that a label refers to.
 pub fn secret_in<'a>(key: &str, value: &'a str) -> Option<&'a str> {
     let option = key.strip_prefix(ROUTE_LABEL)?.strip_prefix('.')?.rsplit('.').next()?;
@@ -221,7 +221,10 @@ pub fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
 /// # Errors
 /// A text that names the label, and says what to do.
 pub fn check(spec: &ServiceSpec) -> Result<(), String> {
-    let routes = read(&spec.annotations.labels)?;
+    if let Some(fault) = &spec.routing().fault {
+        return Err(fault.clone());
+    }
+    let routes = spec.routes();
     let own = spec.task.networks.iter().find(|network| ["host", "none"].contains(&network.target.as_str()));
     if let Some(network) = own.filter(|_| !routes.is_empty()) {
         return Err(format!("a service on the network {} cannot have a route: remove the network", network.target));

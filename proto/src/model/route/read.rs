@@ -24,10 +24,7 @@ pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
 }
 
 /// The same with the name of each route's label, which is empty for `skep.route`.
-///
-/// # Errors
-/// As [`read`].
-pub fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, String> {
+pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, String> {
     let mut named: BTreeMap<&str, (Option<&str>, Vec<_>)> = BTreeMap::new();
     for (rest, value) in family(labels, ROUTE_LABEL) {
         match rest.split_once('.').or_else(|| is_option(rest, value).then_some(("", rest))) {

@@ -35,6 +35,7 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::sent_files::{SentFiles, SentPart};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::*;
+use skep_proto::model::service_labels::ServiceLabels;
 use skep_proto::model::service_storage::{RelativeMount, ServiceStorage};
 use skep_proto::model::session::*;
 use skep_proto::model::standby::*;
@@ -146,6 +147,12 @@ impl<T: Arb> Arb for Arc<T> {
 impl<A: Arb, B: Arb> Arb for (A, B) {
     fn arb() -> BoxedStrategy<Self> {
         (A::arb(), B::arb()).boxed()
+    }
+}
+
+impl Arb for Annotations<ServiceLabels> {
+    fn arb() -> BoxedStrategy<Self> {
+        arb::<Annotations>().prop_map(|Annotations { name, labels }| Self { name, labels: labels.into() }).boxed()
     }
 }
 

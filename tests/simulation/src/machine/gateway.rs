@@ -63,7 +63,7 @@ fn invent(service: &RoutedService) -> Option<RouteUsage> {
     let requests = if release.0 > 0 { 10 } else { 0 };
     (in_flight > 0).then_some(RouteUsage {
         service: service.id,
-        route: route::of(&service.labels).first()?.address(),
+        route: route::read(&service.labels).ok()?.first()?.address(),
         counts: Counts::default(),
         span: INTERVAL,
         busy: INTERVAL * in_flight,

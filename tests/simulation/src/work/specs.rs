@@ -30,7 +30,7 @@ pub const DOOMED: &str = "doomed";
 pub const STACK: &str = "site";
 pub const DEPLOYMENTS: [&str; 2] = ["shop", "blog"];
 
-pub fn named(name: &str) -> Annotations {
+pub fn named<L: Default>(name: &str) -> Annotations<L> {
     Annotations { name: name.to_owned(), ..Annotations::default() }
 }
 
@@ -62,7 +62,10 @@ pub fn service(name: &str, secret: Option<&Secret>, rng: &mut StdRng) -> Service
     let delay = Some(Duration::from_millis(rng.random_range(0..5000)));
     let restart = Some(RestartPolicy { condition, delay, ..RestartPolicy::default() });
     ServiceSpec {
-        annotations: Annotations { labels: if name == "web" { gateway(rng) } else { Labels::new() }, ..named(name) },
+        annotations: Annotations {
+            labels: if name == "web" { gateway(rng) } else { Labels::new() }.into(),
+            ..named(name)
+        },
         task: TaskSpec { containers: vec![container], networks, restart, ..TaskSpec::default() },
         mode,
         update: (!mode.is_job()).then(|| update(rng)),

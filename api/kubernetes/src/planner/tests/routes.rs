@@ -1,8 +1,8 @@
 //! Guards hold whatever happens to the objects behind them.
 
 use skep_proto::model::document::Kind;
+use skep_proto::model::route::Route;
 use skep_proto::model::route::ingress::IngressRoutes;
-use skep_proto::model::route::{self, Route};
 
 use super::*;
 
@@ -44,7 +44,7 @@ fn with(objects: &[Value]) -> Fake {
 
 fn routes_of_admin(fake: &Fake) -> Vec<Route> {
     let services = fake.world().0.services();
-    let all = services.iter().flat_map(|service| route::of(&service.spec.annotations.labels));
+    let all = services.iter().flat_map(|service| service.routes().to_vec());
     all.filter(|route| route.path == "/admin").collect()
 }
 
@@ -112,13 +112,13 @@ fn a_route_that_another_service_has_does_not_stop_the_workload() {
     let mut fake = with(&[deployment("web", 1, "x:1", None)]);
     let mut other = fake.service("shop_web").unwrap().spec.clone();
     (other.annotations.name, other.annotations.labels) =
-        ("other".into(), [("skep.route".into(), "a.test/admin".into())].into());
+        ("other".into(), [("skep.route".into(), "a.test/admin".into())].into_iter().collect());
     fake.apply(skep_backend::stacks::Step::CreateService(other));
     for object in [ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)] {
         fake.put(object);
     }
     fake.settle();
-    assert!(!route::has_any(&fake.service("shop_admin").unwrap().spec.annotations.labels));
+    assert!(!fake.service("shop_admin").unwrap().spec.has_routes());
     assert_eq!(stored(&fake, "admin").unwrap().rules[0].problem, "the route a.test/admin belongs to service other");
 }
 
@@ -135,7 +135,7 @@ fn a_guarded_path_of_another_class_does_not_fall_to_an_open_rule() {
     let mut fake = with(&objects);
     let mut other = fake.service("shop_web").unwrap().spec.clone();
     (other.annotations.name, other.annotations.labels) =
-        ("other".into(), [("skep.route".into(), "a.test".into())].into());
+        ("other".into(), [("skep.route".into(), "a.test".into())].into_iter().collect());
     fake.apply(skep_backend::stacks::Step::CreateService(other));
     fake.settle();
     assert!(stored(&fake, "admin").is_some(), "the open route is outside of the namespace");

@@ -54,7 +54,7 @@ async fn the_ingress_of_a_deleted_class_is_served_only_if_it_loses_no_guard() {
     }
     assert!(fake.service("shop_nas_service").is_none());
     accepted(&mut fake, "DELETE", &format!("{CLASSES}/traefik"), json!({})).await;
-    let routes = route::of(&fake.service("shop_nas_service").unwrap().spec.annotations.labels);
+    let routes = fake.service("shop_nas_service").unwrap().spec.routes();
     assert_eq!(Vec::from_iter(routes.iter().map(route::Route::address)), ["open.test"]);
 }
 
@@ -147,7 +147,7 @@ async fn an_ingress_that_takes_the_host_of_a_forward_auth_gets_a_warning() {
     let mut fake = shop().await;
     let labels = [("skep.route", "wiki.test"), ("skep.route.forward-auth", "https://sso.test:443/verify")];
     fake.update("shop_db", |spec| {
-        spec.annotations.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        spec.annotations.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
     });
     assert!(warnings_of(&fake, "POST", INGRESSES, &ingress("sso.test")).await.contains("who may enter wiki.test"));
     assert_eq!(warnings_of(&fake, "POST", INGRESSES, &ingress("web.test")).await, "");

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::container::Mount;
 use skep_proto::model::service::{PublishMode, UpdateConfig, UpdateOrder};
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{ServiceSpec, route};
 
 use crate::stack::{Condition, StackService};
 
@@ -16,7 +16,7 @@ pub fn add(services: &mut [StackService]) {
     let awaited = all.filter(|dependency| dependency.condition == Condition::CompletedSuccessfully);
     let awaited = BTreeSet::from_iter(awaited.map(|dependency| dependency.service.clone()));
     for StackService { spec, .. } in services {
-        let is_routed = route::of(&spec.annotations.labels).iter().any(|route| route.redirect_to.is_empty());
+        let is_routed = spec.forwarded_routes().next().is_some();
         let runs_once = spec.task.restart.as_ref().is_some_and(|policy| policy.condition == RestartCondition::None);
         let is_one_off = spec.mode.is_job() || awaited.contains(&spec.annotations.name) || (runs_once && !is_routed);
         if spec.update.is_some() || is_one_off {

@@ -13,11 +13,11 @@ fn compose(service: &str, volume: &str) -> Result<Stack, String> {
 }
 
 fn labels(service: &str) -> Labels {
-    compose(service, "").unwrap().parts.services[0].whole_spec().annotations.labels
+    compose(service, "").unwrap().parts.services[0].whole_spec().annotations.labels.to_labels()
 }
 
 fn addresses(x_route: &str) -> Vec<String> {
-    route::of(&labels(&format!("x-route: {x_route}"))).iter().map(route::Route::address).collect()
+    route::read(&labels(&format!("x-route: {x_route}"))).unwrap().iter().map(route::Route::address).collect()
 }
 
 fn deployment(own: &str, of_pods: &str, more: &str) -> Result<Stack, String> {

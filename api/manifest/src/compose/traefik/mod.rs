@@ -9,7 +9,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use skep_proto::model::{Labels, route};
+use skep_proto::model::Labels;
 use skep_proto::reference::Reference;
 use skep_proto::settings::foreign_guards;
 use skep_proto::text::printable;
@@ -50,9 +50,7 @@ pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], proble
         return;
     }
     let middlewares = sections(services.iter().flat_map(labels), "middlewares");
-    for (service, source) in
-        services.iter().zip(sources).filter(|(service, _)| !route::has_any(&service.spec.annotations.labels))
-    {
+    for (service, source) in services.iter().zip(sources).filter(|(service, _)| !service.spec.has_routes()) {
         if labels(service).any(|labels| labels.get("traefik.enable").is_some_and(|flag| !is_true(flag))) {
             continue;
         }
@@ -117,7 +115,7 @@ fn exposed_port(service: &yaml::Entry) -> Option<u16> {
 }
 
 fn labels(service: &StackService) -> impl Iterator<Item = &Labels> {
-    service.spec.task.containers.iter().map(|container| &container.labels).chain([&service.spec.annotations.labels])
+    service.spec.task.containers.iter().map(|container| &container.labels).chain([&*service.spec.annotations.labels])
 }
 
 /// Reads `traefik.http.KIND.NAME.OPTION`.

@@ -1,6 +1,6 @@
 //! The labels have the forms of Traefik's manual, and of Authelia's guide for Traefik.
 
-use skep_proto::model::route::{self, Route};
+use skep_proto::model::route::Route;
 
 use crate::fake::{self, FakeDisk};
 use crate::stack::Stack;
@@ -28,7 +28,7 @@ fn hint(labels: &str) -> String {
 fn routes_of(hint: &str) -> Vec<Route> {
     let stack = read(&hint[hint.find("x-route: ").unwrap()..]);
     assert_eq!(stack.warnings, [""; 0]);
-    route::of(&stack.parts.services.iter().find(|service| service.key == "web").unwrap().spec.annotations.labels)
+    stack.parts.services.iter().find(|service| service.key == "web").unwrap().spec.routes().to_vec()
 }
 
 #[test]

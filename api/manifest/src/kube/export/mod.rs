@@ -193,7 +193,7 @@ impl<'a> Writer<'a> {
         let origin = names::Origin::of(spec, self.from.stack);
         let name = self.free("workload", &origin.namespace, &origin.name);
         let origin = origin.renamed(name, spec, self.from.stack);
-        let mut labels = spec.annotations.labels.clone();
+        let mut labels = spec.annotations.labels.to_labels();
         let workload = self.workload(&origin, spec, &mut labels);
         self.objects.push(workload);
     }

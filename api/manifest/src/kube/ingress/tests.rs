@@ -26,7 +26,7 @@ const BACKEND: &str = "{service: {name: web, port: {number: 80}}}";
 fn labels(objects: &str) -> Result<Labels, String> {
     let read = fake::read(&[("k.yml", &format!("{WEB}{objects}"))], &fake::options(), &FakeDisk::default());
     let stack = read.map_err(|problems| problems.into_error().to_string())?;
-    Ok(stack.parts.services[0].spec.annotations.labels.clone())
+    Ok(stack.parts.services[0].spec.annotations.labels.to_labels())
 }
 
 /// `annotation` is one of ingress-nginx, and `more` continues the spec.
@@ -178,12 +178,12 @@ fn a_compose_file_says_the_same_in_short() {
     let spec =
         read(&format!("    x-route: [shop.example.com, {long}]\n    deploy: {{x-autoscale: 0-5, x-canary: true}}"));
     let (spec, of) = (spec.unwrap(), |route: &Route| (route.address(), route.port, route.allow.len()));
-    let found = Vec::from_iter(route::of(&spec.annotations.labels).iter().map(of));
+    let found = Vec::from_iter(spec.routes().iter().map(of));
     assert_eq!(found, [("shop.example.com".into(), 80, 0), ("a.test/api".into(), 3000, 2)]);
     assert_eq!(Autoscale::of(&spec).map(|bounds| (bounds.min, bounds.max)), Some((0, 5)));
     assert_eq!(skep_proto::model::canary::CanaryRules::of(&spec).unwrap().steps, [10, 50]);
     let guarded = read("    x-route: [a.test, b.test]\n    deploy: {labels: {skep.route.allow: '::1'}}").unwrap();
-    assert!(route::of(&guarded.annotations.labels).iter().all(Route::has_guard));
+    assert!(guarded.routes().iter().all(Route::has_guard));
     let error = read("    x-route: a.test\n    labels: {traefik.http.routers.a.middlewares: authelia}").unwrap_err();
     assert!(error.contains("is for another proxy, and leaves the service open"), "{error}");
     let error = read("    x-route: {host: a.test, stiky: true}").unwrap_err();

@@ -4,7 +4,7 @@ use skep_cluster::admission::Review;
 use skep_proto::command_line::quote;
 use skep_proto::labels::{ROUTE_LABEL, STACK_LABEL};
 use skep_proto::model::route::filters::forward_auth::Server;
-use skep_proto::model::route::{self, Route, Tls};
+use skep_proto::model::route::{Route, Tls};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{NetworkId, Service, ServiceSpec};
 
@@ -14,8 +14,7 @@ use crate::gateway::status::lacks_authenticator;
 use crate::store::State;
 
 pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: &State) {
-    let [old, new] =
-        [before, after].map(|spec| spec.map(|spec| route::of(&spec.annotations.labels)).unwrap_or_default());
+    let [old, new] = [before, after].map(|spec| spec.map(ServiceSpec::routes).unwrap_or_default());
     let Some(spec) = after.or(before) else { return };
     let name = &spec.annotations.name;
     let [known, found] = [before, after].map(|spec| spec.map(|spec| gaps(spec, state)).unwrap_or_default());
@@ -60,7 +59,7 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
             )
         },
     ));
-    review.warnings.extend(as_authenticator(spec, (&old, &new), state));
+    review.warnings.extend(as_authenticator(spec, (old, new), state));
 }
 
 /// What the change does to the routes that ask this service who may enter.
@@ -97,7 +96,7 @@ fn unanswered(route: &Route, state: &State) -> Option<String> {
 /// The first way around a guard of each kind: another route, a published port, a network. The last is a way
 /// that this service has around the guard of another one.
 fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 4] {
-    let routes = route::read_named(&spec.annotations.labels).unwrap_or_default();
+    let routes = Vec::from_iter(spec.routing().names.iter().zip(spec.routes()));
     let guarded = || routes.iter().filter(|(_, route)| route.has_guard());
     // The entries of a list in `x-route` have numbers, and plainly their own options.
     let open = routes

@@ -10,7 +10,7 @@ use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec, route, volume};
+use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec, volume};
 
 use super::ports;
 use super::services::pod_security;
@@ -85,7 +85,7 @@ fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
             "only its routes wake it from zero tasks or keep it awake, not its published ports",
         ),
         (
-            sleeps && route::of(labels).iter().any(|route| route.weight.is_some()),
+            sleeps && spec.routes().iter().any(|route| route.weight.is_some()),
             "a route with a weight does not wake it from zero tasks while another service answers",
         ),
         (

@@ -11,7 +11,7 @@ use skep_proto::model::constraint;
 use skep_proto::model::release::MAX_STEPS;
 use skep_proto::model::schedule::Concurrency;
 use skep_proto::model::service::EndpointMode;
-use skep_proto::model::{ServiceMode, ServiceSpec, dependency};
+use skep_proto::model::{ServiceMode, ServiceSpec};
 use skep_wire::convert::encode;
 
 use super::names;
@@ -71,7 +71,7 @@ fn check_size(spec: &ServiceSpec) -> Result<(), ControlError> {
 /// Checks the labels that the cluster interprets.
 fn check_labels(spec: &ServiceSpec) -> Result<(), ControlError> {
     let labels = &spec.annotations.labels;
-    let dependencies = dependency::read(labels).map_err(ControlError::InvalidArgument)?;
+    let dependencies = spec.checked_dependencies().map_err(|error| ControlError::InvalidArgument(error.to_string()))?;
     if dependencies.iter().any(|d| d.service == spec.annotations.name) {
         let message = format!("the label {} names the service itself: it would never start", DEPENDS_ON_LABEL);
         return Err(ControlError::InvalidArgument(message));

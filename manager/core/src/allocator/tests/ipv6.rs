@@ -123,7 +123,7 @@ fn services_and_tasks_get_one_address_of_each_family_of_their_networks() {
     let handle = |t: &skep_proto::model::Task| state.reference(t.id).unwrap().handle();
     assert!(world.running(round_robin).iter().all(|t| state.extra(handle(t)).is_none()));
     // Addresses stay when something else changes.
-    world.update_service(id, |s| s.spec.annotations.labels = [("a".to_owned(), "b".to_owned())].into());
+    world.update_service(id, |s| s.spec.annotations.labels = [("a".to_owned(), "b".to_owned())].into_iter().collect());
     world.settle();
     assert_eq!(world.service(id).unwrap().endpoint.virtual_ips, service.endpoint.virtual_ips);
     world.view().check().unwrap();

@@ -1,4 +1,5 @@
 use skep_cluster::admission::ServiceUpdate;
+use skep_proto::labels::DEPENDS_ON_LABEL;
 use skep_proto::model::release::PreDeployStep;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::task::{RestartCondition, RestartPolicy};

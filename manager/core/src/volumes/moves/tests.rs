@@ -188,8 +188,9 @@ fn a_label_of_the_service_or_of_the_node_keeps_the_volume() {
     for on_service in [true, false] {
         let (mut world, id) = database();
         if on_service {
-            world
-                .update_service(id, |s| s.spec.annotations.labels = [(VOLUME_POLICY_LABEL.into(), STAY.into())].into());
+            world.update_service(id, |s| {
+                s.spec.annotations.labels = [(VOLUME_POLICY_LABEL.into(), STAY.into())].into_iter().collect()
+            });
         } else {
             let label = (LEAVE_VOLUMES_LABEL.into(), "true".into());
             world.update_node(world.named("n1"), |node| node.spec.annotations.labels = [label].into());

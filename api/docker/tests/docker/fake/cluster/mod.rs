@@ -94,15 +94,19 @@ fn find<'a, T>(
     }
 }
 
-fn selected(filter: &ObjectFilter, id: &str, annotations: &Annotations) -> bool {
+fn selected(
+    filter: &ObjectFilter,
+    id: &str,
+    annotations: &Annotations<impl std::borrow::Borrow<skep_proto::model::Labels>>,
+) -> bool {
     let prefix = |set: &std::collections::BTreeSet<String>, text: &str| {
         set.is_empty() || set.iter().any(|p| text.starts_with(p.as_str()))
     };
     prefix(&filter.ids, id)
         && prefix(&filter.names, &annotations.name)
         && filter.labels.iter().all(|want| match want.split_once('=') {
-            Some((k, v)) => annotations.labels.get(k).is_some_and(|x| x == v),
-            None => annotations.labels.contains_key(want),
+            Some((k, v)) => annotations.labels.borrow().get(k).is_some_and(|x| x == v),
+            None => annotations.labels.borrow().contains_key(want),
         })
 }
 
@@ -276,7 +280,7 @@ impl World {
                         meta,
                         service: Some(service.id),
                         service_name: service.spec.annotations.name.clone(),
-                        service_labels: service.spec.annotations.labels.clone(),
+                        service_labels: service.spec.annotations.labels.to_labels(),
                         slot: if global { 0 } else { u32::try_from(slot).unwrap() },
                         node: Some(node),
                         spec: Arc::new(service.spec.task.clone()),
