@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
-use skep_proto::labels::OBJECT_LABEL;
-use skep_proto::model::service::UpdateConfig;
-use skep_proto::model::{Service, ServiceSpec};
+use skep_proto::model::{Dialect, Service};
 
 use crate::observe::is_of;
 use crate::revisions::History;
@@ -13,13 +11,9 @@ use crate::revisions::History;
 /// The services of an applied Compose file that Compose's commands see, although their containers lack its labels.
 pub fn with_swarm_life_cycle(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
     let mut services = state.services();
-    services
-        .retain(|one| is_of(&one.spec.annotations, stack) && !one.spec.annotations.labels.contains_key(OBJECT_LABEL));
+    services.retain(|one| is_of(&one.spec.annotations, stack) && one.spec.dialect() != Dialect::Kubernetes);
     let has_compose_life_cycle = services.iter().any(|one| one.spec.task.restarts_in_place);
-    // `stack deploy` adds neither of these.
-    let is_of_apply =
-        |spec: &ServiceSpec| spec.storage.is_some() || spec.update.as_ref().is_some_and(UpdateConfig::is_of_apply);
-    let is_applied = has_compose_life_cycle || services.iter().any(|one| is_of_apply(&one.spec));
+    let is_applied = services.iter().any(|one| one.spec.dialect() == Dialect::Compose);
     services.retain(|one| is_applied && !one.spec.task.restarts_in_place && !one.spec.mode.is_job());
     if services.is_empty() {
         return services;

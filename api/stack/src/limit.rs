@@ -112,8 +112,7 @@ impl StackLimit {
         let scope = Scope::new(self, &wanted.name, state);
         let check = || {
             unless(self.has(&wanted.name), || format!("the stack {}", wanted.name))?;
-            let is_compose = wanted.objects.is_empty() && wanted.followers.is_empty() && wanted.namespaces.is_none();
-            unless(is_compose, || "Kubernetes manifests: use a Compose file".into())?;
+            unless(!wanted.has_manifests(), || "Kubernetes manifests: use a Compose file".into())?;
             request.unattended.iter().try_for_each(|builds| scope.builds(builds))?;
             wanted.external_networks.iter().try_for_each(|name| scope.network_name(name))?;
             wanted.networks.iter().try_for_each(|(name, spec)| scope.network(name, spec))?;

@@ -18,6 +18,7 @@ use skep_manifest::{compose, kube};
 use skep_operations::{Backend, Surveys};
 use skep_plan::Wanted;
 use skep_proto::labels::FAILED_LABEL;
+use skep_proto::model::Dialect;
 use skep_proto::model::NodeId;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Release, State};
@@ -136,7 +137,7 @@ impl Stacks {
         warnings.append(&mut remarks.warnings);
         let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
         let (services, now) = (request.wanted.services.keys().cloned().collect(), self.documents.state().now());
-        let is_compose = request.wanted.checkout.is_some() || request.wanted.is_return;
+        let is_compose = request.wanted.has(Dialect::Compose);
         if is_compose
             && !request.how.force
             && let Some(surveys) = self.surveys.as_deref()

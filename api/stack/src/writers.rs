@@ -12,7 +12,7 @@ use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
 use skep_proto::model::stack::storage::MountPoint;
-use skep_proto::model::{Service, ServiceMode, Task, TaskState};
+use skep_proto::model::{Dialect, Service, ServiceMode, Task, TaskState};
 
 use crate::Request;
 use crate::observe::is_of;
@@ -100,7 +100,8 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
         );
         Some(Refusal { about: successor.clone(), message })
     };
-    let is_of_compose = |old: &&Arc<Service>| old.spec.storage.is_some() && is_of(&old.spec.annotations, stack);
+    let is_of_compose =
+        |old: &&Arc<Service>| old.spec.dialect() == Dialect::Compose && is_of(&old.spec.annotations, stack);
     state.services().iter().filter(is_of_compose).filter_map(refusal).collect()
 }
 

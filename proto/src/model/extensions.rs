@@ -15,8 +15,7 @@ use super::release::PreDeployStep;
 use super::sent_files::SentFiles;
 use super::service::{EndpointSpec, PortConfig, UpdateConfig};
 use super::service_storage::Rewrite;
-use super::{ContainerSpec, ServiceSpec, TaskSpec};
-use crate::labels::OBJECT_LABEL;
+use super::{ContainerSpec, Dialect, ServiceSpec, TaskSpec};
 
 /// The extensions of a stored spec.
 #[derive(Debug, Default)]
@@ -155,7 +154,7 @@ impl<'a> Extensions<'a> {
         }
         spec.task.restarts_in_place |= restarts_in_place;
         // It ends when the service stops being a workload of Kubernetes.
-        if spec.annotations.labels.contains_key(OBJECT_LABEL) {
+        if spec.dialect() == Dialect::Kubernetes {
             spec.order = spec.order.or(order);
         }
         if let Some(present) = storage {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::container::Healthcheck;
 use super::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
-use super::{Labels, ServiceSpec, TaskId, TaskSpec};
-use crate::labels::{OBJECT_LABEL, PRE_DEPLOY_LABEL, START_TIMEOUT_LABEL};
+use super::{Dialect, Labels, ServiceSpec, TaskId, TaskSpec};
+use crate::labels::{PRE_DEPLOY_LABEL, START_TIMEOUT_LABEL};
 use crate::reference::Reference;
 use crate::settings::{self, Value};
 
@@ -83,7 +83,7 @@ impl AwaitedPorts {
             Some(_) | None => Vec::new(),
         };
         let labels = &spec.annotations.labels;
-        if (!spec.has_routes() && published.is_empty()) || labels.contains_key(OBJECT_LABEL) || spec.mode.is_job() {
+        if (!spec.has_routes() && published.is_empty()) || spec.dialect() == Dialect::Kubernetes || spec.mode.is_job() {
             return None;
         }
         let Ok(Some(Value::Duration(timeout))) = settings::read(labels, START_TIMEOUT_LABEL) else { return None };
@@ -168,6 +168,7 @@ impl TaskSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::labels::OBJECT_LABEL;
     use crate::model::container::RegistryAuth;
     use crate::model::{Annotations, ContainerSpec, ServiceMode};
 

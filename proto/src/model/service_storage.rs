@@ -35,13 +35,7 @@ pub struct ServiceStorage {
     pub relative: Vec<RelativeMount>,
 }
 
-/// A mount whose source is relative to the Compose file. The mount at `target` shows what it has become:
-///
-/// | mount | is |
-/// |---|---|
-/// | a bind | a folder of the node on which the first apply ran |
-/// | a named volume | storage of the stack; the subpath leads to the file or folder |
-/// | a read-only volume without a name | files of the client, of which each node gets a copy |
+/// A mount whose source is relative to the Compose file. Its [`MountRole`] says what it has become.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RelativeMount {
@@ -51,6 +45,37 @@ pub struct RelativeMount {
     /// The path on the node whose content a new volume takes over (`skep apply --import`).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub import: String,
+}
+
+/// What a mount stands for in the file that it comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MountRole<'a> {
+    /// A relative path that is this path of the node on which the first apply ran.
+    ProjectPath(&'a RelativeMount, &'a str),
+    /// A relative path that is storage of the stack. The mount's subpath leads to it in its volume.
+    Folder(&'a RelativeMount),
+    /// A relative path that nobody writes to. Each node gets a copy of the client's files.
+    Copy(&'a RelativeMount),
+    /// An absolute path of the node.
+    NodePath(&'a str),
+    /// A volume that has no name in the file, or that the image declares. Each slot has its own.
+    Anonymous,
+    /// A named volume or a tmpfs, or any other mount with Swarm's meaning.
+    Plain,
+}
+
+impl<'a> MountRole<'a> {
+    /// `record` is that of the mount's service.
+    pub fn of(mount: &'a Mount, record: Option<&'a ServiceStorage>) -> Self {
+        match (record.and_then(|record| record.relative_at(&mount.target)), mount.host_path()) {
+            (Some(relative), Some(path)) => Self::ProjectPath(relative, path),
+            (Some(relative), None) if mount.source.is_empty() => Self::Copy(relative),
+            (Some(relative), None) => Self::Folder(relative),
+            (None, Some(path)) => Self::NodePath(path),
+            (None, None) if record.is_some_and(|record| record.anonymous.contains(&mount.target)) => Self::Anonymous,
+            (None, None) => Self::Plain,
+        }
+    }
 }
 
 impl RelativeMount {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use skep_proto::digest::Digest;
+use skep_proto::model::Dialect;
 use skep_proto::model::stack::policy::Policy;
 
 use super::variables::VariableUse;
@@ -96,16 +97,12 @@ impl Directives {
 impl Plan {
     /// Starts services again that were stopped or have failed for good, as `docker compose up` does.
     pub(super) fn start_stopped(&mut self, wanted: &Wanted, observed: &Observed) {
-        let is_of_compose = |name: &String| wanted.checkout.as_ref().is_some_and(|of| of.services.contains_key(name));
         for name in &observed.stopped {
             let Some(seen) = observed.services.get(name) else { continue };
             let is_it = |step: &Step| matches!(step, Step::ChangeService { name: changed, .. } if changed == name);
             // A rollback restores the services that it changes by its own rules.
-            let is_left_by_rollback = wanted.is_return
-                && wanted.services.contains_key(name)
-                && seen.spec.task.restarts_in_place
-                && !self.steps.iter().any(is_it);
-            if !is_of_compose(name) && !is_left_by_rollback {
+            let is_restored = wanted.is_return && (!seen.spec.task.restarts_in_place || self.steps.iter().any(is_it));
+            if wanted.dialect_of(name) != Dialect::Compose || is_restored {
                 continue;
             }
             let at = self.steps.iter().position(is_it).unwrap_or_else(|| {

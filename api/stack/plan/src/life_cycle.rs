@@ -3,7 +3,8 @@
 //! A service keeps its life cycle until its file asks for the other one. So the stacks of releases before 0.5.0 keep
 //! Swarm's, and pass it on to the services that they gain.
 
-use skep_proto::labels::{OBJECT_LABEL, RUN_OF_LABEL};
+use skep_proto::labels::RUN_OF_LABEL;
+use skep_proto::model::Dialect;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::task::RestartCondition;
 
@@ -56,7 +57,8 @@ fn has_default(name: &str, of: &Wanted) -> bool {
 fn keeps_swarm(wanted: &Wanted, observed: &Observed) -> bool {
     let has_not_asked = |name: &str, spec: &ServiceSpec| {
         !spec.mode.is_job()
-            && [OBJECT_LABEL, RUN_OF_LABEL].iter().all(|label| !spec.annotations.labels.contains_key(*label))
+            && spec.dialect() != Dialect::Kubernetes
+            && !spec.annotations.labels.contains_key(RUN_OF_LABEL)
             && !observed.last.iter().chain([wanted]).any(|files| asks_for_swarm(name, files))
     };
     observed.services.values().all(|seen| !seen.spec.task.restarts_in_place)

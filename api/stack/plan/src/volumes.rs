@@ -5,6 +5,7 @@ use std::sync::Arc;
 use skep_proto::labels::VOLUME_POLICY_LABEL;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::protection::Protection;
+use skep_proto::model::service_storage::MountRole;
 use skep_proto::model::volume::{FOLLOW, STAY};
 use skep_proto::model::{Node, ServiceSpec};
 use skep_proto::quantity::count;
@@ -29,16 +30,16 @@ pub fn notes(step: &Step, observed: &Observed) -> Vec<String> {
 /// What a relative path or an anonymous volume has become; `None` for other mounts.
 pub fn origin(mount: &Mount, spec: &ServiceSpec) -> Option<String> {
     let storage = spec.storage.as_ref()?;
-    let Mount { source, target, .. } = mount;
-    if storage.anonymous.iter().any(|own| own == target) {
-        return Some("a volume for each replica, kept through updates".to_owned());
-    }
-    let path = storage.relative_at(target).map(|relative| &relative.path);
-    match (mount.kind == MountKind::Bind, path) {
-        (true, Some(path)) => Some(format!("{path}, the node's own {source}")),
-        (true, None) => (!storage.nodes.is_empty()).then(|| format!("the node's own {source}")),
-        (false, Some(path)) if source.is_empty() => Some(format!("a copy of {path} on each node")),
-        (false, path) => path.map(|path| format!("{path}, kept in the volume {source}")),
+    let source = &mount.source;
+    match MountRole::of(mount, Some(storage)) {
+        MountRole::ProjectPath(relative, path) => Some(format!("{}, the node's own {path}", relative.path)),
+        MountRole::Folder(relative) => Some(format!("{}, kept in the volume {source}", relative.path)),
+        MountRole::Copy(relative) => Some(format!("a copy of {} on each node", relative.path)),
+        MountRole::NodePath(path) if mount.kind == MountKind::Bind && !storage.nodes.is_empty() => {
+            Some(format!("the node's own {path}"))
+        }
+        MountRole::Anonymous => Some("a volume for each replica, kept through updates".to_owned()),
+        MountRole::NodePath(_) | MountRole::Plain => None,
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use skep_docker_json::as_json;
 use skep_proto::model::kube::applied::AppliedPods;
-use skep_proto::model::{FileKind, NetworkSpec, ServiceSpec};
+use skep_proto::model::{Dialect, FileKind, NetworkSpec, ServiceSpec};
 
 use super::checkout::Checkout;
 use super::directives::Directives;
@@ -76,6 +76,31 @@ pub fn references(spec: &ServiceSpec) -> impl Iterator<Item = (FileKind, String)
 }
 
 impl Wanted {
+    /// The dialect in which the request asks for one of its services.
+    pub fn dialect_of(&self, service: &str) -> Dialect {
+        let own = self.services.get(service).map_or(Dialect::Swarm, ServiceSpec::dialect);
+        let is_compose = match &self.checkout {
+            Some(checkout) => checkout.services.contains_key(service),
+            // A revision has no checkout, and the specs in it do not show their life cycle.
+            None => self.is_return && (own == Dialect::Compose || self.directives.life_cycles.contains_key(service)),
+        };
+        match own {
+            _ if is_compose => Dialect::Compose,
+            Dialect::Kubernetes => Dialect::Kubernetes,
+            Dialect::Compose | Dialect::Swarm => Dialect::Swarm,
+        }
+    }
+
+    /// Whether it asks for a service in this dialect.
+    pub fn has(&self, dialect: Dialect) -> bool {
+        self.services.keys().any(|name| self.dialect_of(name) == dialect)
+    }
+
+    /// Whether it has any of the parts that only manifests of Kubernetes produce.
+    pub fn has_manifests(&self) -> bool {
+        !self.objects.is_empty() || !self.followers.is_empty() || self.namespaces.is_some()
+    }
+
     /// The images of its services, and of those that it changes.
     pub fn images(&self) -> BTreeSet<String> {
         let specs = self.services.values().chain(self.followers.values().map(|(_, now)| now));

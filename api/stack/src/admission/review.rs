@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use skep_backend::state::ClusterState;
 use skep_plan::{Plan, Refusal, Step, Wanted};
+use skep_proto::model::Dialect;
 use skep_proto::model::node::Allowance;
 
 /// `after` has the whole release. Returns warnings.
@@ -30,7 +31,7 @@ pub fn add_to(
             plan.refusals.extend(review.faults.into_iter().map(|message| Refusal { about: name.clone(), message }));
         }
         // Under Swarm and Kubernetes, tasks wait for such a node.
-        if wanted.checkout.as_ref().is_some_and(|of| of.services.contains_key(name)) {
+        if wanted.dialect_of(name) == Dialect::Compose && !wanted.is_return {
             lacking.extend(review.lacking.map(|(node, missing)| (name, node, missing)));
         }
     }

@@ -12,7 +12,7 @@ use skep_plan::checkout::FileIdentity;
 use skep_plan::{Field, Prune, Refusal, Step, plan};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::survey::SurveyQuery;
-use skep_proto::model::{NodeId, NodeState};
+use skep_proto::model::{Dialect, NodeId, NodeState};
 
 use super::{Facts, Resolved, backups, overlap, resolve};
 use crate::decide::Remarks;
@@ -192,7 +192,7 @@ fn new_images(request: &Request, state: &dyn ClusterState) -> Result<BTreeMap<St
         _ => None,
     };
     let specs = plan(wanted, &observed, request.how).steps.into_iter().filter_map(image);
-    let specs = specs.filter(|(name, _)| wanted.checkout.iter().any(|checkout| checkout.services.contains_key(name)));
+    let specs = specs.filter(|(name, _)| wanted.dialect_of(name) == Dialect::Compose && !wanted.is_return);
     Ok(specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect())
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rand::RngCore;
 use skep_cluster::ControlError;
 use skep_cluster::admission::ServiceUpdate;
-use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL, RUN_OF_LABEL, STACK_LABEL};
+use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
 use skep_proto::model::extensions::{Extensions, remove_marks};
 use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::kube::pod_security::Policy;
@@ -14,7 +14,7 @@ use skep_proto::model::release::PreDeployRun;
 use skep_proto::model::service::{Endpoint, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
-use skep_proto::model::{Meta, Service, ServiceId, ServiceSpec, autoscale};
+use skep_proto::model::{Dialect, Meta, Service, ServiceId, ServiceSpec, autoscale};
 use skep_proto::settings::{self, mistakes};
 
 use super::{addresses, lookup, networks, ports, routes, spec, versions, workloads};
@@ -171,7 +171,7 @@ pub fn changed_for(
 /// The Pod Security levels for a service of a stack. One that was made from a manifest is judged by that.
 pub fn pod_security(spec: &ServiceSpec, state: &State) -> Option<Policy> {
     let labels = &spec.annotations.labels;
-    if labels.contains_key(OBJECT_LABEL) {
+    if spec.dialect() == Dialect::Kubernetes {
         return None;
     }
     Some(Policy::of_document(state.documents().named(&Policy::path(&dns_label(labels.get(STACK_LABEL)?)))?))

@@ -3,11 +3,10 @@
 //! Otherwise a broken release that is held at its first task would spread with each crash, drain and deletion. Services
 //! of Docker's clients always get the spec in force, as in Swarm.
 
-use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::{ON_DELETE, Order, PAUSED, Pace};
 use skep_proto::model::service::UpdateState;
-use skep_proto::model::{TaskId, TaskState};
+use skep_proto::model::{Dialect, TaskId, TaskState};
 
 use super::slot::Slot;
 use super::{Creation, Input, Start, desire, paced};
@@ -16,7 +15,7 @@ use crate::store::{Change, Group, Reference, State, TaskRow};
 
 fn keeps_specs(input: &Input<'_>) -> bool {
     let spec = &input.service.spec;
-    (spec.storage.is_some() || spec.task.restarts_in_place || spec.annotations.labels.contains_key(OBJECT_LABEL))
+    spec.dialect() != Dialect::Swarm
         && !spec.mode.is_job()
         && !input.is_previous
         && input.state.supports(Feature::Rollouts)

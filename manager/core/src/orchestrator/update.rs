@@ -12,12 +12,11 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use skep_proto::labels::OBJECT_LABEL;
 use skep_proto::model::kube::order::{Order, Pace};
 use skep_proto::model::release::Release;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
-use skep_proto::model::{Service, TaskId, TaskState, Timestamp, autoscale, canary};
+use skep_proto::model::{Dialect, Service, TaskId, TaskState, Timestamp, autoscale, canary};
 
 use super::irreplaceable::is_standby;
 use super::restart::Decision;
@@ -183,7 +182,7 @@ pub(super) fn awaits_old_tasks(input: &Input<'_>) -> bool {
             && must_move(input.state, row) != Some(MustMove::Lost)
     };
     spec.update.as_ref().is_some_and(is_at_once)
-        && spec.annotations.labels.contains_key(OBJECT_LABEL)
+        && spec.dialect() == Dialect::Kubernetes
         && input
             .state
             .rows_of_service(input.reference)

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::service_storage::ServiceStorage;
+use skep_proto::model::service_storage::{MountRole, ServiceStorage};
 use skep_proto::model::volume::{FOLLOW, MANY, VolumeUser};
 use skep_proto::model::{ClusterVolume, Labels, NodeState, Service, TaskSpec, TaskState, protection};
 use skep_proto::template::task::{TaskContext, expand_text};
@@ -89,7 +89,7 @@ pub fn storage(service: &Service) -> Option<&ServiceStorage> {
 /// Whether an agent of an earlier release would start the task without the files of its apply.
 pub(super) fn needs_current_agent(spec: &TaskSpec, storage: &ServiceStorage) -> bool {
     let mut mounts = spec.containers.iter().flat_map(|container| &container.mounts);
-    mounts.any(|mount| mount.host_path().is_none() && storage.relative_at(&mount.target).is_some())
+    mounts.any(|mount| matches!(MountRole::of(mount, Some(storage)), MountRole::Folder(_) | MountRole::Copy(_)))
 }
 
 /// The volumes for the task of a slot, by name. A name that depends on more than the slot matches no volume.
@@ -107,7 +107,7 @@ pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume>
         let own = labels.filter(|(key, _)| protection::is_reserved(key));
         volume.labels.extend(own.map(|(key, value)| (key.clone(), value.clone())));
         volume.is_pinned |= is_pinned(mount) || storage.is_some_and(|storage| storage.volumes.contains(&mount.source));
-        volume.is_anonymous |= storage.is_some_and(|storage| storage.anonymous.contains(&mount.target));
+        volume.is_anonymous |= MountRole::of(mount, storage) == MountRole::Anonymous;
         volume.is_written |= !mount.read_only;
     }
     volumes.into_values().collect()

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use super::budget::Amount;
-use crate::labels::{BACKOFF_LIMIT_LABEL, MEMBERS_LABEL, OBJECT_LABEL, PARTITION_LABEL, RUN_DEADLINE_LABEL};
+use crate::labels::{BACKOFF_LIMIT_LABEL, MEMBERS_LABEL, PARTITION_LABEL, RUN_DEADLINE_LABEL};
+use crate::model::Dialect;
 use crate::model::{Labels, Service, ServiceSpec, Timestamp};
 
 const LABELS: [&str; 4] = [MEMBERS_LABEL, PARTITION_LABEL, RUN_DEADLINE_LABEL, BACKOFF_LIMIT_LABEL];
@@ -55,7 +56,9 @@ impl Order {
     /// Labels count only for a workload of Kubernetes that was stored without the field.
     pub fn of(spec: &ServiceSpec) -> Self {
         let labels = &spec.annotations.labels;
-        spec.order.or_else(|| labels.contains_key(OBJECT_LABEL).then(|| Self::from_labels(labels))).unwrap_or_default()
+        spec.order
+            .or_else(|| (spec.dialect() == Dialect::Kubernetes).then(|| Self::from_labels(labels)))
+            .unwrap_or_default()
     }
 
     fn from_labels(labels: &Labels) -> Self {

@@ -8,6 +8,7 @@ use crate::labels::{RUN_OF_LABEL, STACK_LABEL};
 use crate::model::container::Mount;
 use crate::model::mount_source::is_system_path;
 use crate::model::sent_files::CONTENT;
+use crate::model::service_storage::MountRole;
 use crate::model::{NodeId, ServiceSpec};
 use crate::path::clean_absolute;
 use crate::reference::Reference;
@@ -121,35 +122,32 @@ impl Storage {
             let node = record.filter(|record| record.nodes.len() == 1).map(|record| record.nodes[0]);
             StorageKind::NodePath { path: clean_absolute(path), node }
         };
-        let (name, kind, origin) =
-            match (record.and_then(|record| record.relative_at(&mount.target)), mount.host_path()) {
-                (Some(relative), Some(path)) => (relative.path.clone(), on_node(path), Origin::External),
-                (Some(relative), None) if mount.source.is_empty() => {
-                    (relative.path.clone(), StorageKind::Copy, Origin::SentFiles)
-                }
-                (Some(relative), None) => {
-                    let root = relative.path.strip_suffix(mount.subpath().strip_prefix(CONTENT)?)?;
-                    let origin = match mount.sent_files().and_then(|files| files.images().next()) {
-                        _ if !relative.import.is_empty() => Origin::Import(relative.import.clone()),
-                        Some(_) => Origin::SentFiles,
-                        None => Origin::Containers,
-                    };
-                    (root.to_owned(), StorageKind::Folder(mount.source.clone()), origin)
-                }
-                (None, Some(path)) if mount.read_only || is_system_path(path, false) => return None,
-                (None, Some(path)) => (clean_absolute(path), on_node(path), Origin::External),
-                (None, None) if record.is_some_and(|record| record.anonymous.contains(&mount.target)) => {
-                    let name = format!("{}:{}", in_file(&spec.annotations.name), mount.target);
-                    (name, StorageKind::Anonymous(mount.source.clone()), Origin::Containers)
-                }
-                (None, None) => {
-                    let volume = mount.local_volume()?;
-                    let is_own =
-                        mount.volume.as_ref().is_some_and(|options| options.labels.get(STACK_LABEL) == Some(stack));
-                    let origin = if is_own { Origin::Containers } else { Origin::External };
-                    (in_file(volume), StorageKind::Volume(volume.to_owned()), origin)
-                }
-            };
+        let (name, kind, origin) = match MountRole::of(mount, record) {
+            MountRole::ProjectPath(relative, path) => (relative.path.clone(), on_node(path), Origin::External),
+            MountRole::Copy(relative) => (relative.path.clone(), StorageKind::Copy, Origin::SentFiles),
+            MountRole::Folder(relative) => {
+                let root = relative.path.strip_suffix(mount.subpath().strip_prefix(CONTENT)?)?;
+                let origin = match mount.sent_files().and_then(|files| files.images().next()) {
+                    _ if !relative.import.is_empty() => Origin::Import(relative.import.clone()),
+                    Some(_) => Origin::SentFiles,
+                    None => Origin::Containers,
+                };
+                (root.to_owned(), StorageKind::Folder(mount.source.clone()), origin)
+            }
+            MountRole::NodePath(path) if mount.read_only || is_system_path(path, false) => return None,
+            MountRole::NodePath(path) => (clean_absolute(path), on_node(path), Origin::External),
+            MountRole::Anonymous => {
+                let name = format!("{}:{}", in_file(&spec.annotations.name), mount.target);
+                (name, StorageKind::Anonymous(mount.source.clone()), Origin::Containers)
+            }
+            MountRole::Plain => {
+                let volume = mount.local_volume()?;
+                let is_own =
+                    mount.volume.as_ref().is_some_and(|options| options.labels.get(STACK_LABEL) == Some(stack));
+                let origin = if is_own { Origin::Containers } else { Origin::External };
+                (in_file(volume), StorageKind::Volume(volume.to_owned()), origin)
+            }
+        };
         Some(Self { name, kind, origin, mounts: [MountPoint::of(spec, mount)].into(), is_replaced: false })
     }
 
