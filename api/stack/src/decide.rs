@@ -93,7 +93,7 @@ pub fn decide(
     plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
     plan.notes.extend(remarks.notes);
     plan.refusals.extend(remarks.refusals);
-    remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_tasks(step, &refusal.about)));
+    remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_program(step, &refusal.about)));
     plan.refusals.extend(remarks.misdirected);
     plan.losses.extend(remarks.losses);
     let variables = skep_plan::variables::losses(wanted, &observed).into_iter();
@@ -177,8 +177,10 @@ pub fn decide(
     Ok(Decision { answer, targets: targets.all, release })
 }
 
-fn keeps_tasks(step: &Step, service: &str) -> bool {
-    matches!(step, Step::ChangeService { name, fields, .. } if name == service && !fields.iter().any(skep_plan::Field::replaces_tasks))
+/// Whether the service will listen on the same ports as now. Its tasks may be replaced for a port of their node alone.
+fn keeps_program(step: &Step, service: &str) -> bool {
+    let Step::ChangeService { name, fields, replaces_tasks, .. } = step else { return false };
+    name == service && !(*replaces_tasks && fields.iter().any(skep_plan::Field::is_of_task))
 }
 
 /// The services to wait for. `same` is the last revision, if the files are as they were then.

@@ -43,7 +43,10 @@ pub fn observe(
         .nodes
         .iter()
         .all(|node| node.supports(Feature::RestartsInPlace) || node.description.hostname.is_empty());
-    for found in state.networks().iter().filter(|found| is_of(&found.spec.annotations, stack)) {
+    let networks = state.networks();
+    let open = networks.iter().filter(|found| !found.spec.internal);
+    observed.open_networks = open.map(|found| found.spec.annotations.name.clone()).collect();
+    for found in networks.iter().filter(|found| is_of(&found.spec.annotations, stack)) {
         let mut seen = NetworkSeen { id: found.id.to_string(), spec: found.spec.clone() };
         seen.spec
             .ipam

@@ -37,6 +37,7 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
                 version: seen.version,
                 spec,
                 fields,
+                replaces_tasks: true,
             });
             let what = if step_has_failed { "its pre-deploy step" } else { "it" };
             plan.notes.push(format!("service {name}: {what} has failed, and runs again"));

@@ -353,3 +353,31 @@ fn a_limited_token_sets_the_labels_that_the_table_allows() {
         assert!(error.contains(part), "{error}");
     }
 }
+
+#[test]
+fn the_plan_and_the_store_agree_on_whether_tasks_are_replaced() {
+    let job = "deploy: {mode: replicated-job}";
+    for (before, after, is_replaced) in [
+        ("ports: ['80:80']", "ports: ['81:80']", false),
+        ("ports: [{mode: host, published: 80, target: 80}]", "ports: [{mode: host, published: 81, target: 80}]", true),
+        ("networks: {default: {aliases: [a]}}", "networks: {default: {aliases: [b]}}", false),
+        ("restart: always, networks: [default]", "restart: always, networks: [default], x-route: a.test", false),
+        ("restart: always, networks: [back]", "restart: always, networks: [back], x-route: a.test", true),
+        ("deploy: {replicas: 1}", "deploy: {replicas: 1, labels: {a: b}}", false),
+        (job, "deploy: {mode: replicated-job, labels: {a: b}}", true),
+        ("user: a", "user: b", true),
+    ] {
+        let file =
+            |keys: &str| format!("services: {{web: {{image: x, {keys}}}}}\nnetworks: {{back: {{internal: true}}}}");
+        let mut cluster = Cluster::new();
+        cluster.apply(&file(before));
+        let (request, version) = (cluster.request(&file(after)), cluster.service("demo_web").spec_version);
+        let observed = crate::observe::observe(&*cluster.state(), &request.wanted, &[], &cluster.history());
+        let steps = skep_plan::plan(&request.wanted, &observed, request.how).steps;
+        let is_planned =
+            steps.iter().any(|step| matches!(step, skep_plan::Step::ChangeService { replaces_tasks: true, .. }));
+        cluster.run(request);
+        let is_stored = cluster.service("demo_web").spec_version != version;
+        assert_eq!([is_planned, is_stored], [is_replaced; 2], "{after}");
+    }
+}

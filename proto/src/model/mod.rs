@@ -45,6 +45,7 @@ pub mod release;
 pub mod repository;
 pub mod role;
 pub mod route;
+pub mod same_tasks;
 pub mod schedule;
 pub mod secret;
 pub mod sent_files;

@@ -216,6 +216,11 @@ impl PortConfig {
     }
 }
 
+/// The ports of a spec that each task publishes on its own node.
+pub fn host_ports(spec: &ServiceSpec) -> impl Iterator<Item = &PortConfig> + '_ {
+    spec.endpoint.iter().flat_map(|e| &e.ports).filter(|p| p.mode == PublishMode::Host)
+}
+
 /// Whether ports with one number on these addresses exclude each other. `None` stands for all addresses.
 pub fn addresses_overlap(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
     one.zip(other).is_none_or(|(one, other)| one == other || one.is_unspecified() || other.is_unspecified())

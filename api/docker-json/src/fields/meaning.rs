@@ -35,10 +35,6 @@ impl Field {
         matches!(self.words()[..], ["TaskTemplate", "Placement", "Constraints"])
     }
 
-    pub fn is_aliases(&self) -> bool {
-        matches!(self.words()[..], ["TaskTemplate", "Networks", _, "Aliases"])
-    }
-
     pub fn is_of_sent_files(&self) -> bool {
         matches!(self.words()[..], ["TaskTemplate", "ContainerSpec", "Mounts", _, "VolumeOptions", "Files", ..])
     }
@@ -56,14 +52,6 @@ impl Field {
             // The further containers of a pod are one field.
             ["TaskTemplate", "Pod", "Containers"] => without_protection(&self.old) == without_protection(&self.new),
             _ => false,
-        }
-    }
-
-    /// Names on networks and the labels of volumes change without a restart.
-    pub fn replaces_tasks(&self) -> bool {
-        match self.words().as_slice() {
-            ["TaskTemplate", "Networks", _, "Aliases"] | [.., "VolumeOptions", "Labels", _] => false,
-            path => path.first() == Some(&"TaskTemplate"),
         }
     }
 

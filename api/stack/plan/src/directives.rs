@@ -107,10 +107,18 @@ impl Plan {
             }
             let at = self.steps.iter().position(is_it).unwrap_or_else(|| {
                 let (name, id, version, spec) = (name.clone(), seen.id.clone(), seen.version, seen.spec.clone());
-                self.steps.push(Step::ChangeService { name, id, version, spec, fields: Vec::new() });
+                self.steps.push(Step::ChangeService {
+                    name,
+                    id,
+                    version,
+                    spec,
+                    fields: Vec::new(),
+                    replaces_tasks: true,
+                });
                 self.steps.len() - 1
             });
-            if let Step::ChangeService { spec, fields, .. } = &mut self.steps[at] {
+            if let Step::ChangeService { spec, fields, replaces_tasks, .. } = &mut self.steps[at] {
+                *replaces_tasks = true;
                 spec.task.force_update = seen.spec.task.force_update.wrapping_add(1);
                 fields.push(Field::forced_update(seen.spec.task.force_update, spec.task.force_update));
             }

@@ -97,6 +97,7 @@ pub enum Step {
         spec: ServiceSpec,
         /// The changed fields.
         fields: Vec<Field>,
+        replaces_tasks: bool,
     },
     RemoveService {
         name: String,

@@ -85,11 +85,11 @@ impl Plan {
     /// Gives services whose tasks are replaced anyway the life cycle and the default policy of their files.
     pub(super) fn change_life_cycles(&mut self, wanted: &Wanted, observed: &Observed) {
         for step in &mut self.steps {
-            let Step::ChangeService { name, spec, fields, .. } = step else { continue };
+            let Step::ChangeService { name, spec, fields, replaces_tasks: true, .. } = step else { continue };
             let Some((of_files, seen)) = wanted.services.get(name).zip(observed.services.get(name)) else { continue };
             let is_drift =
                 |drift: &super::Drift| drift.service == *name && drift.fields.iter().any(Field::is_of_restart_policy);
-            if !fields.iter().any(Field::replaces_tasks) || self.drift.iter().any(is_drift) {
+            if self.drift.iter().any(is_drift) {
                 continue;
             }
             let has_left_swarm = observed.last.as_ref().is_some_and(|last| asks_for_swarm(name, last));

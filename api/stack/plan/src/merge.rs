@@ -47,10 +47,11 @@ impl Plan {
         if let Some(message) = of_kubectl(name, &seen.spec) {
             return refuse(message);
         }
-        match found.merged(wanted, &seen.spec) {
+        let replaces_tasks = observed.replaces_tasks(&seen.spec, &found.changes);
+        match found.merged(wanted, &seen.spec, replaces_tasks) {
             Ok((spec, fields)) => {
                 let (id, version) = (seen.id.clone(), seen.version);
-                self.steps.push(Step::ChangeService { name: name.clone(), id, version, spec, fields });
+                self.steps.push(Step::ChangeService { name: name.clone(), id, version, spec, fields, replaces_tasks });
             }
             Err(why) => {
                 refuse(format!("the service {name} cannot keep its manual changes ({why}); --force undoes them"))
@@ -99,7 +100,12 @@ impl Differences {
     }
 
     /// The spec to write, and the fields that it changes.
-    fn merged(self, wanted: &ServiceSpec, seen: &ServiceSpec) -> Result<(ServiceSpec, Vec<Field>), String> {
+    fn merged(
+        self,
+        wanted: &ServiceSpec,
+        seen: &ServiceSpec,
+        replaces_tasks: bool,
+    ) -> Result<(ServiceSpec, Vec<Field>), String> {
         let Self { mut changes, drift: mut kept, minor, names_platforms } = self;
         if changes.iter().all(Field::is_of_storage) {
             // Nothing else may change, or tasks would be replaced.
@@ -108,7 +114,7 @@ impl Differences {
                 changes,
             ));
         }
-        if changes.iter().any(Field::replaces_tasks) {
+        if replaces_tasks {
             changes.extend(minor);
         } else {
             kept.extend(minor);

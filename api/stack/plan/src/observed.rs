@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::same_tasks::keeps_tasks;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{FileKind, NetworkSpec, Node, NodeId, ServiceSpec};
 
-use super::Wanted;
+use super::{Field, Fields, Wanted};
 
 /// The cluster's objects of a stack. Specs refer to networks, secrets and configs by name.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +17,8 @@ pub struct Observed {
     pub services: BTreeMap<String, ServiceSeen>,
     /// Networks with the stack's label, by name.
     pub networks: BTreeMap<String, NetworkSeen>,
+    /// The names of the cluster's networks that are not internal, whichever stack they belong to.
+    pub open_networks: BTreeSet<String>,
     /// Secrets and configs with the stack's label.
     pub files: Vec<FileSeen>,
     /// Services with wanted names that belong to no stack or to another one: the stack by service name (empty for
@@ -38,6 +41,16 @@ pub struct Observed {
     pub volumes: Vec<VolumeSeen>,
     /// What this stack has added to namespaces, and what others have added to those that it wants.
     pub namespaces: BTreeMap<String, AppliedPods>,
+}
+
+impl Observed {
+    /// Whether the cluster replaces the tasks of a service when these fields of its spec change.
+    pub fn replaces_tasks(&self, seen: &ServiceSpec, changes: &[Field]) -> bool {
+        // Both pass through the fields, so that another way to write a default makes no difference.
+        let before = Fields::of(seen);
+        let (Ok(old), Ok(new)) = (before.spec(), before.with(changes).spec()) else { return true };
+        !keeps_tasks(&old, &new, |_| true, |network| self.open_networks.contains(network))
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_backend::state::ClusterState;
-use skep_plan::{Field, Plan, Refusal, Step, Wanted};
+use skep_plan::{Plan, Refusal, Step, Wanted};
 use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::kube::pod_security::Policy;
 
@@ -15,8 +15,7 @@ pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<
     let mut warnings = Vec::new();
     for step in &plan.steps {
         let name = match step {
-            Step::MakeService { name, .. } => name,
-            Step::ChangeService { name, fields, .. } if fields.iter().any(Field::replaces_tasks) => name,
+            Step::MakeService { name, .. } | Step::ChangeService { name, replaces_tasks: true, .. } => name,
             _ => continue,
         };
         let Some(manifest) = manifests.get(name) else { continue };

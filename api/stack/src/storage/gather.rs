@@ -183,12 +183,15 @@ fn new_images(request: &Request, state: &dyn ClusterState) -> Result<BTreeMap<St
     let wanted = &request.wanted;
     let observed = observe::observe(state, wanted, &request.contents, &History::of(state, &wanted.name)?);
     // Sent files are added to the specs later.
-    let replaces = |field: &Field| {
-        field.is_of_task() && !field.is_aliases() && !field.is_of_sent_files() && !field.is_protection()
+    let replaces = |name: &str, mut fields: Vec<Field>| {
+        fields.retain(|field| !field.is_of_sent_files());
+        observed.services.get(name).is_some_and(|seen| observed.replaces_tasks(&seen.spec, &fields))
     };
     let image = |step: Step| match step {
         Step::MakeService { name, spec, .. } => Some((name, spec)),
-        Step::ChangeService { name, spec, fields, .. } if fields.iter().any(replaces) => Some((name, spec)),
+        Step::ChangeService { name, spec, fields, replaces_tasks: true, .. } => {
+            replaces(&name, fields).then_some((name, spec))
+        }
         _ => None,
     };
     let specs = plan(wanted, &observed, request.how).steps.into_iter().filter_map(image);

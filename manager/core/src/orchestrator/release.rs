@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use skep_proto::model::feature::Feature;
 use skep_proto::model::release::{self, PreDeployRun, Release};
+use skep_proto::model::same_tasks::same_tasks;
 use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
 
 use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, takes_tasks, update};
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
-use crate::store::{Change, Group, Reference, State, TaskRow, same_tasks};
+use crate::store::{Change, Group, Reference, State, TaskRow};
 
 /// How long the node of a step may be lost. Whether the step has had its effect is unknown then, so it is not repeated.
 const LOST_FOR: Duration = Duration::from_secs(60);

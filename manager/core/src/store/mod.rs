@@ -37,7 +37,8 @@ pub use entry::{
 pub use refs::{ClusterRef, ConfigRef, DocumentRef, NetworkRef, NodeRef, Reference, SecretRef, ServiceRef, TaskRef};
 pub use routes::gateway_conflict;
 pub use row::{Attached, Attachment, ExtraAttachment, HostPort, TaskExtra, TaskRow, usual_message};
-pub use spec::{SharedSpec, host_ports, same_tasks};
+pub use skep_proto::model::service::host_ports;
+pub use spec::SharedSpec;
 pub use state::State;
 pub use status::{Code, Codes, Explanation};
 pub use table::{Matching, Object, RawId, Table};

@@ -8,7 +8,8 @@ use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::Pace;
-use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns};
+use skep_proto::model::same_tasks::keeps_tasks;
+use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns, host_ports};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
     ServiceMode, Timestamp, Version, schedule,
@@ -19,7 +20,7 @@ use super::apply::Context;
 use super::digest::{self, Domain};
 use super::entry::{INGRESS, Kind, Refusal};
 use super::refs::{NetworkRef, Reference};
-use super::spec::{SharedSpec, host_ports, same_tasks, same_tasks_apart_from_names, uses_mesh_alone};
+use super::spec::SharedSpec;
 use super::state::State;
 use super::table::{Object, RawId, Table};
 use super::touched::TouchedObject;
@@ -209,17 +210,10 @@ impl State {
         }
         service.meta = context.meta(old.as_ref().map(|o| &o.meta));
         let previous = old.as_ref().and_then(|old| old.previous.as_deref());
-        let same_tasks = if self.supports(Feature::Documents) { same_tasks_apart_from_names } else { same_tasks };
-        let is_open = |id| self.networks.get(id).is_some_and(|network| !network.spec.internal);
-        let needs_link = |spec: &skep_proto::model::ServiceSpec| {
-            let is_routed = self.supports(Feature::Gateway) && spec.has_routes();
-            uses_mesh_alone(spec, is_routed, is_open)
+        let is_open = |target: &str| {
+            target.parse().is_ok_and(|id| self.networks.get(id).is_some_and(|network| !network.spec.internal))
         };
-        let same_links = |old, new| !self.supports(Feature::MeshLink) || needs_link(old) == needs_link(new);
-        let same_unprotected = |old, new| {
-            self.supports(Feature::Protection) && super::spec::same_tasks_apart_from_protection(old, new, same_tasks)
-        };
-        let same_tasks = |old, new| (same_tasks(old, new) || same_unprotected(old, new)) && same_links(old, new);
+        let same_tasks = |old, new| keeps_tasks(old, new, |feature| self.supports(feature), is_open);
         service.spec_version = match (&old, previous) {
             (Some(old), _) if same_tasks(&old.spec, &service.spec) => old.spec_version,
             // The previous spec is restored, so tasks that were not replaced yet can stay. A job runs again.

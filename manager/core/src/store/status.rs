@@ -153,7 +153,7 @@ impl State {
             convert::decode_reason(&explanation.code.0, &explanation.text)
         });
         let address = |port: &HostPort| {
-            let mut asked = super::spec::host_ports(&self.spec_of(row)?.service.spec);
+            let mut asked = super::host_ports(&self.spec_of(row)?.service.spec);
             let is_it = |asked: &&PortConfig| asked.published.is_none_or(|number| number == port.published);
             asked.find(|asked| (asked.protocol, asked.target) == (port.protocol, port.target) && is_it(asked))?.address
         };
