@@ -87,6 +87,10 @@ impl ClusterState for View {
         crate::orchestrator::rollout::of(&self.0, service, now)
     }
 
+    fn excuses_crash(&self, service: &Service, at: Timestamp) -> bool {
+        crate::orchestrator::warm_up::excuses_crash(&self.0, service, at)
+    }
+
     fn tasks(&self) -> Vec<Task> {
         self.0.tasks().collect()
     }

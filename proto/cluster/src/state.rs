@@ -61,6 +61,10 @@ pub trait ClusterState: Send + Sync + 'static {
         Rollout::default()
     }
 
+    /// Whether a crash at that time may be due to another service of its release that was still starting.
+    fn excuses_crash(&self, _: &Service, _at: Timestamp) -> bool {
+        false
+    }
     /// All tasks, those that have ended included.
     fn tasks(&self) -> Vec<Task>;
     /// Tasks of a service by slot, those that have ended included.

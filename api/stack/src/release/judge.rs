@@ -16,8 +16,6 @@ use super::status::{ServiceStatus, end_of};
 const STABLE: Duration = Duration::from_secs(5);
 /// How long a task without any check of its readiness must run before it counts as serving.
 pub const STARTED: Duration = Duration::from_secs(1);
-/// Without a health check, a database is ready before it accepts connections, and its clients crash until it does.
-const WARM_UP: Duration = Duration::from_secs(60);
 /// Kubernetes' default progress deadline.
 const STALLED: Duration = Duration::from_secs(600);
 
@@ -105,7 +103,7 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
     // A one-off's failure waits for the verdict on the others, which it must not cut short.
     let (mut of_one_off, mut others) = (None, Vec::new());
     for (member, part) in members.iter().zip(one.release.services.values()) {
-        let Some(cause) = cause(member, *part, &members, (since, now)) else {
+        let Some(cause) = cause(state, member, *part, (since, now)) else {
             others.push(member);
             continue;
         };
@@ -135,7 +133,7 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
     if unready.is_some() || members.iter().any(is_doubtful) { Verdict::Pending } else { Verdict::Serving }
 }
 
-fn cause(member: &Member, part: Part, all: &[Member], (since, now): (Timestamp, Timestamp)) -> Option<Cause> {
+fn cause(state: &dyn ClusterState, member: &Member, part: Part, (since, now): (Timestamp, Timestamp)) -> Option<Cause> {
     if member.is_rolled_back() && part != Part::RolledBackBefore {
         Some(Cause::RolledBack)
     } else if member.update() == Some(UpdateState::Paused) {
@@ -146,18 +144,8 @@ fn cause(member: &Member, part: Part, all: &[Member], (since, now): (Timestamp, 
         Some(Cause::GaveUp)
     } else {
         let at = member.rollout.looping_at.filter(|at| *at >= since)?;
-        (!may_await_others(member, all, at.min(now))).then_some(Cause::CrashLoop)
+        (!state.excuses_crash(&member.service, at.min(now))).then_some(Cause::CrashLoop)
     }
-}
-
-/// Whether a failure at that time may be due to a service of the same release that was still starting.
-fn may_await_others(member: &Member, all: &[Member], at: Timestamp) -> bool {
-    let dependencies = member.service.spec.dependencies();
-    let may_be_needed =
-        |other: &&Member| other.has_storage() || dependencies.iter().any(|one| one.service == other.name());
-    let mut others = all.iter().filter(|other| other.name() != member.name()).filter(may_be_needed);
-    others
-        .any(|other| if other.is_ready() { at < other.rollout.ready_at.after(WARM_UP) } else { other.rollout.is_busy })
 }
 
 pub fn is_stalled(member: &Member, since: Timestamp, now: Timestamp) -> bool {

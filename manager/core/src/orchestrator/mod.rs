@@ -23,6 +23,7 @@ pub mod slot;
 mod tests;
 mod update;
 mod update_failure;
+pub mod warm_up;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

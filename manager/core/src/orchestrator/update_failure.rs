@@ -6,25 +6,19 @@
 //! | crashes, and is restarted in place | fails it | fails it when the crashes continue |
 //! | is alive, but late or unhealthy | fails it | is left running, because it may be converting its data |
 //!
-//! A crash is excused while a dependency is still starting. An `update_config` of the user keeps Swarm's meaning: any
+//! Some crashes are [excused](warm_up). An `update_config` of the user keeps Swarm's meaning: any
 //! early crash counts, and so does a task that turns unhealthy after it was ready.
 
-use std::time::Duration;
-
-use skep_proto::model::dependency::Condition;
 use skep_proto::model::service::UpdateConfig;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, TaskState, Timestamp};
 
-use super::{Input, in_place};
+use super::{Input, in_place, warm_up};
 use crate::store::{State, TaskRow};
-
-/// A program without a health check counts as ready before it accepts connections. It gets this much time for that.
-const WARM_UP: Duration = Duration::from_secs(60);
 
 pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &UpdateConfig) -> bool {
     let Input { state, service, .. } = *input;
-    let is_excused = |at| config.is_of_apply() && is_dependency_starting(input, at);
+    let is_excused = |at| config.is_of_apply() && warm_up::excuses_crash(state, service, at);
     if matches!(row.state, TaskState::Failed | TaskState::Rejected) {
         let (ended, started) = (Timestamp(row.status_ms), state.extra(handle).map_or(0, |extra| extra.started_ms));
         let is_early = started == 0 || ended.since(Timestamp(started)) <= config.monitor;
@@ -54,18 +48,4 @@ pub(super) fn holds_data(state: &State, service: &Service) -> bool {
 pub(super) fn in_network_of<'a>(state: &'a State, owner: &'a Service) -> impl Iterator<Item = &'a Service> {
     let all = state.services().values().map(|other| &**other);
     all.filter(|other| other.spec.task.shared_network() == Some(&owner.spec.annotations.name))
-}
-
-/// Whether a dependency that has changed since the service's last spec may not have served yet at that time. The
-/// other conditions need no excuse, because the task has waited for them.
-fn is_dependency_starting(input: &Input<'_>, at: Timestamp) -> bool {
-    let (state, services) = (input.state, input.state.services());
-    let last_spec = input.service.previous.as_ref().map_or(0, |previous| previous.spec_version);
-    let dependencies = input.service.spec.dependencies();
-    let unawaited = dependencies.iter().filter(|one| one.condition == Condition::Started);
-    let changed = unawaited.filter_map(|one| services.named(&one.service)).filter(|one| one.spec_version > last_spec);
-    let mut rows = changed.filter_map(|one| services.reference(one.id)).flat_map(|one| state.rows_of_service(one));
-    rows.any(|(_, row)| {
-        row.is_live() && (row.state < TaskState::Running || at < Timestamp(row.status_ms).after(WARM_UP))
-    })
 }

@@ -196,23 +196,6 @@ fn a_stopped_task_stays_on_its_lost_node_until_the_next_release() {
 }
 
 #[test]
-fn crashes_fail_no_update_while_a_changed_dependency_may_be_starting() {
-    for is_changed in [true, false] {
-        let mut world = cluster();
-        let api = add(&mut world, "api", |_| {});
-        let front = add(&mut world, "front", |spec| depend(spec, "api:service_started"));
-        if is_changed {
-            release(&mut world, api);
-        }
-        release(&mut world, front);
-        for (restarts, seconds, has_failed) in [(0, 1, !is_changed), (8, 30, !is_changed), (10, 100, true)] {
-            crash(&mut world, front, restarts, seconds);
-            assert_eq!(is_rolled_back(&world, front), has_failed);
-        }
-    }
-}
-
-#[test]
 fn a_task_with_data_that_is_starting_outlives_the_silence_of_its_node() {
     let mut world = cluster();
     world.agents_run = false;
