@@ -252,7 +252,7 @@ fn is_brief(state: TaskState) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::status::{PodContainerStatus, PodPhase, PodStatus, Reason};
+    use skep_proto::model::status::{PodContainerStatus, PodStatus, Reason, TaskPhase};
 
     use super::*;
     use crate::test_support::{report, scratch_state};
@@ -284,7 +284,7 @@ mod tests {
             // The longest that is sent with its code.
             long.status.reason = Some(Reason::other(&text[..5000]));
             let container = PodContainerStatus { restarts: u32::MAX, ..Default::default() };
-            long.status.pod = Some(PodStatus { phase: PodPhase::Ready, containers: vec![container; 1000] });
+            long.status.pod = Some(PodStatus { phase: TaskPhase::Ready, containers: vec![container; 1000] });
             reports.publish(long);
         }
         let received = decode(&encode(&AgentMessage::Statuses(reports.next().await)));
@@ -346,7 +346,7 @@ mod tests {
     async fn the_status_of_a_pod_is_repeated_once_in_each_session() {
         let reports = Reports::new(scratch_state(), []);
         let mut pod = report(1, TaskState::Running);
-        pod.status.pod = Some(PodStatus { phase: PodPhase::Ready, containers: Vec::new() });
+        pod.status.pod = Some(PodStatus { phase: TaskPhase::Ready, containers: Vec::new() });
         for known in [pod.clone(), report(2, TaskState::Running)] {
             reports.acknowledge(known.task, TaskState::Running);
             reports.remember(known);

@@ -160,7 +160,7 @@ impl Bench {
                 runs: None,
                 canary: None,
                 decision: None,
-                release: None,
+                clearance: None,
             };
             self.apply(vec![Group::of(Change::create(&service))]);
         }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::status::{PodContainerStatus, PodPhase};
+use skep_proto::model::status::{PodContainerStatus, TaskPhase};
 use skep_proto::model::transfer::TaskImage;
 use tokio::sync::watch;
 
@@ -75,7 +75,7 @@ impl FakeNode {
         let restarts = inner.started.get(&id).map_or(0, |starts| starts - 1);
         let containers = vec![PodContainerStatus { restarts, ..PodContainerStatus::default() }];
         let has_status = unit.spec.task.restarts_in_place || PodDetails::of_task(&unit.spec.task).is_some();
-        let pod = has_status.then_some(PodStatus { phase: PodPhase::Ready, containers });
+        let pod = has_status.then_some(PodStatus { phase: TaskPhase::Ready, containers });
         match inner.tasks.get(&id).map_or(Containers::Absent, |task| task.containers.clone()) {
             Containers::Running(running) if pod.is_some() => Containers::Running(Running { pod, ..running }),
             Containers::Ended(exit) if pod.is_some() => Containers::Ended(Exit { pod, ..exit }),

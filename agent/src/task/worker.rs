@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use skep_proto::model::HealthStatus;
 use skep_proto::model::session::{StatusReport, TaskVitals};
-use skep_proto::model::status::{PodPhase, Reason};
-use skep_proto::model::{Clock, release};
+use skep_proto::model::status::{Reason, TaskPhase};
+use skep_proto::model::{Clock, pre_deploy};
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -402,7 +402,7 @@ impl Worker {
             _ => {}
         }
         if let Some((pod, reason)) = self.run_status() {
-            unready = pod.phase != PodPhase::Ready;
+            unready = pod.phase != TaskPhase::Ready;
             (status.pod, status.reason) = (Some(pod), reason);
         }
         StatusReport {
@@ -419,7 +419,7 @@ impl Worker {
 /// is at first only to be ready.
 fn is_server(unit: &TaskUnit) -> bool {
     unit.task.desired == TaskState::Running
-        && !release::is_step(unit.task.spec.version)
+        && !pre_deploy::is_step(unit.task.spec.version)
         && unit.spec.task.restart.clone().unwrap_or_default().keeps_running()
 }
 

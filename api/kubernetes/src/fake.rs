@@ -12,7 +12,7 @@ use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::network::{IpamConfig, NetworkSpec};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{Endpoint, PortConfig, Protocol, PublishMode, VirtualIp};
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 use skep_proto::model::task::PodRestart;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, ConfigId, Document, DocumentId, Meta, Network, NetworkId, Node, NodeId, Secret,
@@ -193,7 +193,7 @@ impl Fake {
             runs: None,
             canary: None,
             decision: None,
-            release: None,
+            clearance: None,
         };
         self.services.insert(service.spec.annotations.name.clone(), Arc::new(service));
     }
@@ -254,7 +254,7 @@ impl Fake {
         for slot in 1..=u32::try_from(replicas).expect("a test has few") {
             let meta = self.meta();
             let status = TaskStatus {
-                pod: Some(PodPhase::Ready.into()),
+                pod: Some(TaskPhase::Ready.into()),
                 ..TaskStatus::new(TaskState::Running, meta.created_at)
             };
             let task = Task {

@@ -36,7 +36,7 @@ impl From<&Stack> for Wanted {
             directives: stack.parts.directives.clone(),
             origins: stack.origins.clone(),
             scope: stack.scope.clone(),
-            is_return: false,
+            is_rollback: false,
             followers: followers.collect(),
             other_names: other_names.collect(),
             unsettled: BTreeMap::new(),

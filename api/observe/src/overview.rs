@@ -389,7 +389,7 @@ fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition
     let has_all = counts.running >= counts.desired && !is_updating;
     match worst {
         _ if is_stuck => Condition::Failing,
-        _ if service.release.is_some_and(|release| release.has_completed) => Condition::Completed,
+        _ if service.clearance.is_some_and(|own| own.has_completed) => Condition::Completed,
         _ if !is_job && counts.desired == 0 && worst.is_none_or(|worst| worst > Condition::Waiting) => Condition::Off,
         Some(Condition::Running) if !is_job && !has_all => Condition::Starting,
         // The task that does not start is on a node that is down.

@@ -9,7 +9,7 @@ use futures_util::{FutureExt, StreamExt};
 use skep_backend::events::Event;
 use skep_backend::state::ClusterState;
 use skep_proto::model::compose::ComposeService;
-use skep_proto::model::release::is_step;
+use skep_proto::model::pre_deploy::is_step;
 use skep_proto::model::{NodeId, NodeState, Service, Task, TaskState, Timestamp};
 
 use crate::Backend;

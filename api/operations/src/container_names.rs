@@ -38,7 +38,7 @@ pub fn find(state: &dyn ClusterState, name: &str) -> Result<Option<ContainerLoca
     let started = state.tasks_of(service.id).into_iter().filter(|task| {
         task.status.state >= TaskState::Starting
             && slot.is_none_or(|slot| slot == task.slot.max(1))
-            && !skep_proto::model::release::is_step(task.spec_version)
+            && !skep_proto::model::pre_deploy::is_step(task.spec_version)
             && ![TaskState::Rejected, TaskState::Orphaned].contains(&task.status.state)
     });
     let best = started.max_by_key(|task| {

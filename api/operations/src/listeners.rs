@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
-use skep_proto::model::release::AwaitedPorts;
+use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeState, Service, ServiceId, ServiceSpec, Task, TaskState};
 

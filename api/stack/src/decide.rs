@@ -141,7 +141,7 @@ pub fn decide(
     changes.into_iter().for_each(|(name, object)| targets.push(name, object));
     let completed =
         request.completed.clone().unwrap_or_else(|| one_offs::restored_one_offs(wanted, &history.revisions));
-    crate::order::prepare(&mut targets.all, wanted.is_return, &completed);
+    crate::order::prepare(&mut targets.all, wanted.is_rollback, &completed);
     let whole = remembered(wanted, &plan, &observed);
     // The same files again succeed only when their release does. Retries share a revision, or they would displace the
     // good ones.

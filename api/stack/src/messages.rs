@@ -97,7 +97,7 @@ impl Request {
         };
         let wanted = Wanted {
             files: used.into_iter().map(file).collect(),
-            is_return: true,
+            is_rollback: true,
             scope: revision.wanted.origins.values().flatten().cloned().collect(),
             ..revision.pinned()
         };

@@ -12,7 +12,7 @@ use crate::Revision;
 
 /// Adds what the plan lacks because it compares specs alone.
 pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &dyn ClusterState) {
-    if wanted.is_return {
+    if wanted.is_rollback {
         let notes = Vec::from_iter(plan.steps.iter().filter_map(|step| crate::older_secrets::note(step, observed)));
         plan.notes.extend(notes);
         return;
@@ -20,13 +20,13 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
     let is_written = |plan: &Plan, name: &String| written(plan).any(|(other, _)| other == name);
     // What keeps a release from starting is tried again, as `docker compose up` does.
     let waiting = wanted.services.keys().filter_map(|name| state.service_named(name));
-    let waiting = waiting.filter(|service| service.release.is_some_and(|release| !release.is_cleared));
+    let waiting = waiting.filter(|service| service.clearance.is_some_and(|own| !own.is_cleared));
     let changed = written(plan).map(|(_, spec)| spec.clone());
     let needed = awaited_one_offs(&Vec::from_iter(changed.chain(waiting.map(|service| service.spec.clone()))));
     let mut again = Vec::new();
     for (name, seen) in observed.services.iter().filter(|(name, _)| wanted.services.contains_key(*name)) {
         let Some(service) = state.service_named(name) else { continue };
-        let step_has_failed = service.release.and_then(|release| release.pre_deploy).is_some_and(|run| run.has_failed);
+        let step_has_failed = service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run.has_failed);
         if (step_has_failed || (needed.contains(name) && has_given_up(&service, state))) && !is_written(plan, name) {
             let (mut spec, count) = (seen.spec.clone(), service.spec.task.force_update);
             spec.task.force_update = count + 1;
@@ -86,7 +86,7 @@ fn has_given_up(service: &Service, state: &dyn ClusterState) -> bool {
 
 pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
     let states = states(service, state);
-    service.release.is_some_and(|release| release.has_completed)
+    service.clearance.is_some_and(|own| own.has_completed)
         || (!states.is_empty() && states.iter().all(|state| *state == TaskState::Complete))
 }
 
@@ -107,7 +107,7 @@ pub fn completed_of(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<Strin
 
 /// The one-offs of a rollback that had completed in a revision with the same spec.
 pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<String> {
-    if !wanted.is_return {
+    if !wanted.is_rollback {
         return BTreeSet::new();
     }
     let specs = specs(wanted);
@@ -132,7 +132,8 @@ pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: 
     if completed.contains(name) {
         return false;
     }
-    let Some(service) = state.service_named(name).filter(|found| found.release.is_some_and(|r| r.has_completed)) else {
+    let Some(service) = state.service_named(name).filter(|found| found.clearance.is_some_and(|r| r.has_completed))
+    else {
         return true;
     };
     let keeps_task = |fields: &[Field]| fields.iter().all(|field| !field.is_of_task());

@@ -6,7 +6,7 @@ use crate::record::{Object, Restore, Target};
 
 /// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
 /// find a condition met by the other's old one.
-pub fn prepare(targets: &mut [Target], is_return: bool, completed: &BTreeSet<String>) {
+pub fn prepare(targets: &mut [Target], is_rollback: bool, completed: &BTreeSet<String>) {
     for phase in targets.chunk_by_mut(|a, b| a.phase == b.phase) {
         if !matches!(phase[0].wanted, Object::Service { .. }) {
             continue;
@@ -14,7 +14,7 @@ pub fn prepare(targets: &mut [Target], is_return: bool, completed: &BTreeSet<Str
         let depths =
             depths(BTreeMap::from_iter(phase.iter().map(|target| (target.name.clone(), dependencies(target)))));
         phase.sort_by_key(|target| depths.get(&target.name).copied().unwrap_or(usize::MAX));
-        if !is_return {
+        if !is_rollback {
             continue;
         }
         for target in phase.iter_mut() {

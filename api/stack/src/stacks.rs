@@ -113,7 +113,7 @@ impl Stacks {
         let (resolve, mut shortfall) = (request.resolve, Shortfall::new(&request, sealed.omissions));
         let mut warnings = Vec::new();
         // A revision has the digests that it had.
-        if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_return) {
+        if let Some(backend) = self.backend.as_ref().filter(|_| !request.wanted.is_rollback) {
             shortfall.images = crate::pulls::pin(open.1, backend, &mut request.wanted).await?;
             warnings = open.0.pin(backend, &*self.documents.state(), &mut request.wanted, resolve).await;
         }
@@ -230,7 +230,7 @@ impl Stacks {
             let images = kept_images::of_stack(&request.wanted).into_iter().filter(is_own).collect();
             backend.engine.mark_stack_images(&request.wanted.name, images).await;
         }
-        if request.wanted.is_return { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
+        if request.wanted.is_rollback { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
     }
 
     /// Pins the images of new and changed services, here and not on the leader: what a name stands for depends on the

@@ -197,7 +197,7 @@ pub fn task_counts(service: &Service, state: &State) -> TaskCounts {
     let idle = restarting.into_iter().flat_map(|service| state.rows_of_service(service)).filter(|(handle, row)| {
         row.is_running() && in_place::has_no_process(state, *handle) && !(may_have_lost && is_lost(row))
     });
-    let is_restored = service.release.is_some_and(|release| release.has_completed);
+    let is_restored = service.clearance.is_some_and(|own| own.has_completed);
     TaskCounts {
         running: u64::from(count.running)
             - lost.iter().filter(|row| row.is_running()).count() as u64

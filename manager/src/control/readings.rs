@@ -109,7 +109,7 @@ mod tests {
             runs: None,
             canary: None,
             decision: None,
-            release: None,
+            clearance: None,
         })
     }
 

@@ -5,8 +5,8 @@ use skep_backend::control::{ControlError, ObjectFilter, ServiceStatus, ServiceUp
 use skep_backend::state::TaskCounts;
 use skep_core::admission::services as admitted;
 use skep_core::cron;
+use skep_core::orchestrator::clearance::Cause;
 use skep_core::orchestrator::rebalance;
-use skep_core::orchestrator::release::Cause;
 use skep_core::view::task_counts;
 use skep_proto::labels::REBALANCE_LABEL;
 use skep_proto::model::service::{UpdateState, UpdateStatus};

@@ -459,7 +459,7 @@ pub(crate) fn service(id: u128, networks: &[u128], port: Option<u16>) -> Service
         runs: None,
         canary: None,
         decision: None,
-        release: None,
+        clearance: None,
     }
 }
 

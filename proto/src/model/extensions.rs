@@ -11,7 +11,7 @@ use super::host_options::HostOptions;
 use super::isolation::DeviceMapping;
 use super::kube::order::Order;
 use super::pod::{PodContainer, PortRedirect};
-use super::release::PreDeployStep;
+use super::pre_deploy::PreDeployStep;
 use super::sent_files::SentFiles;
 use super::service::{EndpointSpec, PortConfig, UpdateConfig};
 use super::service_storage::Rewrite;

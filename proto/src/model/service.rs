@@ -275,7 +275,7 @@ pub struct Service {
     pub canary: Option<super::canary::Canary>,
     pub decision: Option<Decision>,
     /// `None` for a service that has never had to wait for anything.
-    pub release: Option<super::release::Release>,
+    pub clearance: Option<super::pre_deploy::Clearance>,
 }
 
 /// The latest step of autoscaling or of a canary release. It becomes an event.

@@ -272,7 +272,7 @@ pub struct AssignedTask {
     /// cluster version 16, an absolute path among them is a project directory that must exist.
     pub recorded_volumes: Vec<String>,
     /// From the present routes of its service: until it runs, or for each start if it restarts in place.
-    pub awaited: Option<super::release::AwaitedPorts>,
+    pub awaited: Option<super::awaited_ports::AwaitedPorts>,
     /// Its service has one replica and Compose's life cycle: inside the task, the service's names are its own address.
     pub owns_names: bool,
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::container::Driver;
 use super::kube::details::PodDetails;
 use super::service::PortConfig;
-use super::status::{PodPhase, PodStatus, Reason};
+use super::status::{PodStatus, Reason, TaskPhase};
 use super::{ContainerSpec, Labels, Meta, NetworkId, NodeId, ServiceId, TaskId, Timestamp};
 
 /// The specification of a task.
@@ -31,7 +31,7 @@ pub struct TaskSpec {
     /// Incremented to replace all tasks without another change.
     pub force_update: u64,
     /// They run once, in order, before the first task of a new spec. Stored since cluster version 11.
-    pub pre_deploy: Vec<super::release::PreDeployStep>,
+    pub pre_deploy: Vec<super::pre_deploy::PreDeployStep>,
     /// Compose's life cycle: the node applies `restart` to the task's only container, and the task continues. Its
     /// status then has a [`PodStatus`], and a reason while it is not ready. Stored since cluster version 16.
     pub restarts_in_place: bool,
@@ -318,7 +318,7 @@ impl Task {
 
     /// Whether a client has stopped its container, and can start it again.
     pub fn is_stopped(&self) -> bool {
-        self.in_place().is_some_and(|status| status.phase == PodPhase::Stopped)
+        self.in_place().is_some_and(|status| status.phase == TaskPhase::Stopped)
     }
 
     /// Whether it runs, and is known to be ready.

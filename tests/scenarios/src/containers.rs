@@ -89,7 +89,7 @@ impl Engine {
     fn note(&self, unit: &TaskUnit, what: &str) {
         let (service, image) = (&unit.spec.service_name, &unit.spec.task.containers[0].image);
         let slot = if unit.task.slot > 1 { format!(".{}", unit.task.slot) } else { String::new() };
-        let step = if skep_proto::model::release::is_step(unit.task.spec.version) { " pre-deploy" } else { "" };
+        let step = if skep_proto::model::pre_deploy::is_step(unit.task.spec.version) { " pre-deploy" } else { "" };
         let text = format!("{service}{slot}{step} ({image}) {what}");
         lock(&self.cluster.journal).add(self.cluster.now(), unit.task.id, service, text);
     }

@@ -7,7 +7,7 @@ use skep_backend::Documents;
 use skep_backend::control::ManagerStatus;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{Task, TaskState};
 
 use crate::lock;
@@ -79,8 +79,8 @@ fn condition(task: &Task) -> String {
     // Whether a loop is in a run or in a pause is a matter of the moment.
     let is_looping = pod.is_some_and(|pod| pod.last_crash().is_some() && pod.ends() >= 3);
     match (pod.map(|pod| pod.phase), &task.status.reason) {
-        (Some(PodPhase::Stopped), _) => "is stopped".into(),
-        (Some(PodPhase::BackingOff), _) if is_looping => "keeps crashing".into(),
+        (Some(TaskPhase::Stopped), _) => "is stopped".into(),
+        (Some(TaskPhase::BackingOff), _) if is_looping => "keeps crashing".into(),
         (_, Some(reason)) => format!("is {} ({reason})", task.status.state.as_str()),
         _ if task.is_ready() => "runs".into(),
         _ if task.desired == TaskState::Ready => "waits".into(),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use skep_proto::model::dependency::{self, Condition, Dependency};
-use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{TaskState, TaskStatus};
 
 use super::Deps;
@@ -54,10 +54,10 @@ fn progress(status: Option<TaskStatus>, condition: Condition) -> Progress {
     match status.pod.map(|pod| pod.phase) {
         _ if status.state.is_terminal() => Progress::Stuck,
         None if status.state == TaskState::Running => Progress::Met,
-        None | Some(PodPhase::Initializing) => Progress::Coming,
-        Some(PodPhase::Ready) => Progress::Met,
-        Some(PodPhase::Unready) if condition == Condition::Started => Progress::Met,
-        Some(PodPhase::Unready) if status.reason.is_none() => Progress::Coming,
-        Some(PodPhase::Unready | PodPhase::BackingOff | PodPhase::Stopped) => Progress::Stuck,
+        None | Some(TaskPhase::Initializing) => Progress::Coming,
+        Some(TaskPhase::Ready) => Progress::Met,
+        Some(TaskPhase::Unready) if condition == Condition::Started => Progress::Met,
+        Some(TaskPhase::Unready) if status.reason.is_none() => Progress::Coming,
+        Some(TaskPhase::Unready | TaskPhase::BackingOff | TaskPhase::Stopped) => Progress::Stuck,
     }
 }

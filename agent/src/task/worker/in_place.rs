@@ -8,7 +8,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::model::status::{ContainerRun, PodContainerState, PodPhase, PodStatus, Reason};
+use skep_proto::model::status::{ContainerRun, PodContainerState, PodStatus, Reason, TaskPhase};
 use skep_proto::model::{HealthStatus, TaskStatus, Timestamp};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -73,9 +73,9 @@ impl Worker {
         if let Some((pod, reason)) = &status
             && status != self.runs.published
         {
-            self.runs.was_ready |= pod.phase == PodPhase::Ready;
+            self.runs.was_ready |= pod.phase == TaskPhase::Ready;
             // A container that is recycled has its end recorded instead.
-            if pod.phase == PodPhase::Unready
+            if pod.phase == TaskPhase::Unready
                 && matches!(reason, Some(Reason::Unhealthy { .. }))
                 && step::step(&self.situation) == Step::Wait
             {
@@ -118,20 +118,20 @@ impl Worker {
         let (pod, (phase, reason)) = match &self.situation.containers {
             Containers::Running(running) => (&running.pod, readiness(running.health, &self.situation.ports)),
             Containers::Ended(exit) => match step::step(&self.situation) {
-                Step::Restart(Cause::Stopped) => (&exit.pod, (PodPhase::Stopped, None)),
+                Step::Restart(Cause::Stopped) => (&exit.pod, (TaskPhase::Stopped, None)),
                 Step::Restart(Cause::Exited) => {
                     let reason = self.runs.obstacle.clone().or_else(|| step::reason_of_end(&self.situation, exit));
-                    (&exit.pod, (PodPhase::BackingOff, reason))
+                    (&exit.pod, (TaskPhase::BackingOff, reason))
                 }
-                Step::Restart(_) => (&exit.pod, (PodPhase::Initializing, self.runs.obstacle.clone())),
+                Step::Restart(_) => (&exit.pod, (TaskPhase::Initializing, self.runs.obstacle.clone())),
                 _ => return None,
             },
             Containers::Absent | Containers::Created => return None,
         };
         let mut container = pod.as_ref().and_then(|pod| pod.containers.first().cloned()).unwrap_or_default();
-        container.is_ready = phase == PodPhase::Ready;
+        container.is_ready = phase == TaskPhase::Ready;
         container.last_run = self.runs.last.as_ref().map(|(run, _)| *run);
-        if phase == PodPhase::BackingOff {
+        if phase == TaskPhase::BackingOff {
             container.state = Some(PodContainerState::BackingOff);
         }
         Some((PodStatus { phase, containers: vec![container] }, reason))
@@ -231,13 +231,13 @@ impl Worker {
     }
 }
 
-fn readiness(health: Option<HealthStatus>, ports: &Ports) -> (PodPhase, Option<Reason>) {
+fn readiness(health: Option<HealthStatus>, ports: &Ports) -> (TaskPhase, Option<Reason>) {
     match (health, ports) {
         (Some(HealthStatus::Unhealthy), _) => {
-            (PodPhase::Unready, Some(Reason::Unhealthy { is_out_of_memory: false, detail: String::new() }))
+            (TaskPhase::Unready, Some(Reason::Unhealthy { is_out_of_memory: false, detail: String::new() }))
         }
-        (_, Ports::Closed(reason)) => (PodPhase::Unready, Some(reason.clone())),
-        (Some(HealthStatus::Starting), _) | (_, Ports::Awaited(_)) => (PodPhase::Unready, None),
-        (Some(HealthStatus::Healthy) | None, Ports::Open) => (PodPhase::Ready, None),
+        (_, Ports::Closed(reason)) => (TaskPhase::Unready, Some(reason.clone())),
+        (Some(HealthStatus::Starting), _) | (_, Ports::Awaited(_)) => (TaskPhase::Unready, None),
+        (Some(HealthStatus::Healthy) | None, Ports::Open) => (TaskPhase::Ready, None),
     }
 }

@@ -154,7 +154,7 @@ pub struct TaskSpec {
     pub pod: Option<Pod>,
     /// skep's extension.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub pre_deploy: Vec<skep_proto::model::release::PreDeployStep>,
+    pub pre_deploy: Vec<skep_proto::model::pre_deploy::PreDeployStep>,
     /// skep's extension.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub restarts_in_place: bool,

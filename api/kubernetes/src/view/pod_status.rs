@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use skep_proto::model::pod::Role;
-use skep_proto::model::status::{ContainerRun, PodContainerState, PodContainerStatus, PodPhase, Reason};
+use skep_proto::model::status::{ContainerRun, PodContainerState, PodContainerStatus, Reason, TaskPhase};
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{ContainerId, ContainerSpec, NodeId, Task, TaskState, Timestamp};
 
@@ -37,9 +37,9 @@ pub fn of(task: &Task, context: &Context) -> Value {
     let is_ended = state.is_terminal();
     let step = task.status.pod.as_ref().filter(|_| !is_ended).map(|pod| pod.phase);
     let is_ready = task.is_ready();
-    let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != PodPhase::Initializing);
+    let is_initialized = state == TaskState::Running || step.is_some_and(|step| step != TaskPhase::Initializing);
     // A pod whose init container fails again and again has never run.
-    let is_stuck = |task: &Task| task.status.pod.as_ref().is_some_and(|pod| pod.phase == PodPhase::Initializing);
+    let is_stuck = |task: &Task| task.status.pod.as_ref().is_some_and(|pod| pod.phase == TaskPhase::Initializing);
     let is_stuck = !is_initialized && (is_stuck(task) || context.last_run.as_ref().is_some_and(is_stuck));
     let phase = match state {
         _ if is_initialized => "Running",
@@ -138,7 +138,7 @@ struct Containers<'a> {
     task: &'a Task,
     last_run: Option<&'a Task>,
     /// `None` before the first container is started, and after the task's end.
-    step: Option<PodPhase>,
+    step: Option<TaskPhase>,
     is_initialized: bool,
     /// It has not got past its init containers, in this task or the one before.
     is_stuck: bool,
@@ -163,7 +163,7 @@ impl Containers<'_> {
                 let is_init = spec.pod.as_ref().is_some_and(|pod| pod.role == Role::Init);
                 let has_succeeded = matches!(state, PodContainerState::Ended { run } if run.exit_code == 0);
                 // The task may still wait for a health check of an image, which the probes do not include.
-                let is_ready = own.is_ready && (task.is_ready() || self.step != Some(PodPhase::Ready));
+                let is_ready = own.is_ready && (task.is_ready() || self.step != Some(TaskPhase::Ready));
                 (self.own_state(state), own.is_started, if is_init { has_succeeded } else { is_ready })
             }
             None => (self.shared_state(index, is_main), self.is_initialized, task.is_ready()),
@@ -202,8 +202,8 @@ impl Containers<'_> {
         let (state, at) = (task.status.state, time(task.status.at));
         let is_uncreated = state == TaskState::Rejected || (state == TaskState::Preparing && restarts == 0);
         match &task.status.reason {
-            _ if is_main && step == Some(PodPhase::BackingOff) => self.waiting("CrashLoopBackOff"),
-            _ if is_main && step == Some(PodPhase::Initializing) => self.waiting("PodInitializing"),
+            _ if is_main && step == Some(TaskPhase::BackingOff) => self.waiting("CrashLoopBackOff"),
+            _ if is_main && step == Some(TaskPhase::Initializing) => self.waiting("PodInitializing"),
             _ if is_main && is_initialized => json!({"running": {"startedAt": at}}),
             Some(reason) if is_uncreated && is_about_another(reason, task, index) => {
                 json!({"waiting": {"reason": "ContainerCreating"}})
@@ -371,13 +371,13 @@ mod tests {
             },
             PodContainerStatus { restarts: 2, last_run: Some(run(3)), ..only(PodContainerState::BackingOff) },
         ];
-        let status = shown(TaskState::Running, None, Some(PodStatus { phase: PodPhase::BackingOff, containers }));
+        let status = shown(TaskState::Running, None, Some(PodStatus { phase: TaskPhase::BackingOff, containers }));
         assert_eq!(each(&status, "/ready"), json!([true, false]));
         assert_eq!(each(&status, "/state/waiting/reason"), json!([null, "CrashLoopBackOff"]));
         assert_eq!(each(&status, "/restartCount"), json!([0, 2]));
         assert_eq!(each(&status, "/lastState/terminated/exitCode"), json!([null, 3]));
         let containers = [143, 3].map(|code| only(PodContainerState::Ended { run: run(code) })).into();
-        let status = shown(TaskState::Failed, None, Some(PodStatus { phase: PodPhase::Ready, containers }));
+        let status = shown(TaskState::Failed, None, Some(PodStatus { phase: TaskPhase::Ready, containers }));
         assert_eq!(each(&status, "/state/terminated/exitCode"), json!([143, 3]));
     }
 

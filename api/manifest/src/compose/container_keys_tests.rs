@@ -291,6 +291,6 @@ fn a_rollback_starts_what_was_stopped() {
     let first = wanted("services: {a: {image: x, restart: always}}");
     let mut observed = applied(&first, Observed { can_restart_in_place: true, ..Observed::default() });
     observed.stopped.insert("demo_a".into());
-    let back = Wanted { is_return: true, checkout: None, ..first };
+    let back = Wanted { is_rollback: true, checkout: None, ..first };
     assert_eq!(written(&plan(&back, &observed, PRUNE))["TaskTemplate"]["ForceUpdate"], 1);
 }

@@ -1,5 +1,5 @@
 use skep_proto::model::ServiceSpec;
-use skep_proto::model::release::PreDeployStep;
+use skep_proto::model::pre_deploy::PreDeployStep;
 use skep_proto::model::service::{FailureAction, UpdateOrder};
 
 use crate::Options;

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use skep_proto::model::TaskState;
 use skep_proto::model::doctor::{Check, Diagnosis, Known, NodeDiagnosis, Outcome};
 use skep_proto::model::finding::{Code, Object};
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 
 use skep_backend::control::TaskView;
 
@@ -61,7 +61,7 @@ impl From<&TaskView> for StoredTask {
             id: task.id.to_string(),
             service: task.service.map(|id| id.to_string()).unwrap_or_default(),
             networks: view.networks.iter().map(|network| network.id.to_string()).collect(),
-            is_ready: is_running && !has_probe && task.in_place().is_none_or(|own| own.phase == PodPhase::Ready),
+            is_ready: is_running && !has_probe && task.in_place().is_none_or(|own| own.phase == TaskPhase::Ready),
             has_ended: task.status.state > TaskState::Running,
         }
     }

@@ -5,7 +5,7 @@ use skep_proto::model::action::Action;
 use skep_proto::model::dependency::{self, Dependency};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
-use skep_proto::model::release::PreDeployRun;
+use skep_proto::model::pre_deploy::PreDeployRun;
 use skep_proto::model::status::Reason;
 use skep_proto::model::{ServiceMode, Task, TaskState};
 
@@ -78,7 +78,7 @@ fn is_scaled_to_zero(service: &ServiceOverview) -> bool {
 
 fn unmet(overview: &Overview, service: &ServiceOverview) -> Vec<Dependency> {
     let mut all = service.service.spec.dependencies().to_vec();
-    let release = service.service.release;
+    let release = service.service.clearance;
     let has_begun_steps =
         release.and_then(|release| release.pre_deploy).is_some_and(|run| run != PreDeployRun::default());
     if all.is_empty() || has_begun_steps || is_scaled_to_zero(service) {
@@ -107,7 +107,7 @@ fn is_met(other: &ServiceOverview, dependency: &Dependency) -> bool {
         };
         is_live(task) && holds && (is_current(task) || other.is_paused())
     };
-    other.service.release.is_some_and(|release| release.has_completed)
+    other.service.clearance.is_some_and(|own| own.has_completed)
         || match dependency.condition {
             dependency::Condition::Started | dependency::Condition::Healthy => {
                 own_tasks(other).any(|task| is_up(task) || (is_done(task) && task.desired <= TaskState::Running))
@@ -135,7 +135,7 @@ fn why(overview: &Overview, dependency: &Dependency) -> &'static str {
 #[cfg(test)]
 mod tests {
     use skep_proto::labels::DEPENDS_ON_LABEL;
-    use skep_proto::model::release::Release;
+    use skep_proto::model::pre_deploy::Clearance;
     use skep_proto::model::service::{PreviousSpec, UpdateState, UpdateStatus};
 
     use super::*;
@@ -147,7 +147,7 @@ mod tests {
         let web = world.add_service("web", 1).task(1, "m1", state);
         web.with(|web| {
             web.spec.annotations.labels.insert(DEPENDS_ON_LABEL.into(), dependencies.into());
-            web.release = Some(Release::default());
+            web.clearance = Some(Clearance::default());
         });
         world.tasks[0].desired = state;
         world
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn a_running_service_does_not_wait_for_a_dependency_that_has_stopped() {
         let mut world = world("mail:service_started", TaskState::Running);
-        world.services[0].release = Some(Release::CLEARED);
+        world.services[0].clearance = Some(Clearance::CLEARED);
         world.add_service("mail", 0);
         world.now.0 += 60_000;
         assert_eq!(found(&world), []);

@@ -2,7 +2,7 @@
 
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
-use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{Task, TaskState};
 use skep_proto::quantity::count;
 
@@ -26,7 +26,7 @@ pub fn still_starting(service: &ServiceOverview, outputs: &Outputs) -> Option<Fi
             Some(Reason::NotListening { has_ended: false, .. }) => Code::ServiceCannotStart,
             _ => return None,
         };
-        let is_alive = task.in_place().is_none_or(|status| status.phase == PodPhase::Unready);
+        let is_alive = task.in_place().is_none_or(|status| status.phase == TaskPhase::Unready);
         (task.status.state == TaskState::Starting && is_live(task) && is_alive && task.spec.holds_data())
             .then_some((task, code))
     })?;

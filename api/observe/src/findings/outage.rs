@@ -15,7 +15,7 @@ use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
-use skep_proto::model::{Availability, ServiceMode, Task, TaskState, Timestamp, release};
+use skep_proto::model::{Availability, ServiceMode, Task, TaskState, Timestamp, pre_deploy};
 
 use super::failure::end_of;
 use super::{about_service, nodes, routes};
@@ -51,7 +51,7 @@ pub fn may_serve(overview: &Overview, task: &Task) -> bool {
 
 /// Without those of pre-deploy steps.
 pub fn own_tasks(service: &ServiceOverview) -> impl Iterator<Item = &Task> {
-    service.tasks.iter().filter(|task| !release::is_step(task.spec_version))
+    service.tasks.iter().filter(|task| !pre_deploy::is_step(task.spec_version))
 }
 
 pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
@@ -177,14 +177,14 @@ fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usiz
     for task in ended {
         if since.since(task.meta.updated_at) <= REPLACED_WITHIN {
             since = since.min(task.meta.created_at);
-            if task.status.state.is_terminal() && !release::is_step(task.spec_version) {
+            if task.status.state.is_terminal() && !pre_deploy::is_step(task.spec_version) {
                 places.push(place_of(task));
             }
         }
     }
     if is_prolonged_by_update(service, since) {
         // A spec that is held has stopped no task, and its predecessors may have left none.
-        let is_held = service.service.release.is_some_and(|release| !release.is_cleared);
+        let is_held = service.service.clearance.is_some_and(|own| !own.is_cleared);
         let history = tasks.iter().filter(stays).map(|task| task.meta.created_at);
         since = history.chain(is_held.then_some(service.service.meta.created_at)).fold(since, Ord::min);
     }
@@ -202,7 +202,7 @@ fn is_prolonged_by_update(service: &ServiceOverview, since: Timestamp) -> bool {
 pub fn had_replicas(service: &ServiceOverview) -> bool {
     let mode = service.service.previous.as_ref().map(|previous| previous.spec.mode);
     // A spec that was held until it was replaced is not kept as the previous one.
-    let mode = mode.or_else(|| service.service.release.map(|_| service.service.spec.mode));
+    let mode = mode.or_else(|| service.service.clearance.map(|_| service.service.spec.mode));
     service.service.decision.is_none() && matches!(mode, Some(ServiceMode::Replicated { replicas: 1.. }))
 }
 
@@ -263,7 +263,7 @@ fn progress(overview: &Overview, task: &Task) -> String {
     let on = node_of(overview, task).map(|node| format!(" on {}", node.name())).unwrap_or_default();
     match (&task.status.reason, task.status.state) {
         (Some(reason), _) => reason.to_string(),
-        _ if release::is_step(task.spec_version) => format!("its pre-deploy step{on} has not finished"),
+        _ if pre_deploy::is_step(task.spec_version) => format!("its pre-deploy step{on} has not finished"),
         (None, TaskState::Running) => format!("its task{on} has started, but is not ready"),
         (None, TaskState::Starting) => format!("its task{on} has started, but is not healthy or does not listen yet"),
         (None, TaskState::Ready) => format!("its task{on} waits for the restart delay, or for another task to stop"),

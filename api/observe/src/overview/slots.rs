@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use skep_proto::model::status::{ContainerRun, Reason};
-use skep_proto::model::{NodeId, Task, TaskState, Timestamp, release};
+use skep_proto::model::{NodeId, Task, TaskState, Timestamp, pre_deploy};
 
 use super::{Condition, Tasks};
 use crate::findings::is_stuck;
@@ -95,7 +95,7 @@ pub fn of_service(
         if live.is_empty()
             && (ended == Condition::Completed || (wanted && ended == Condition::Failing))
             && place[last].desired != TaskState::Remove
-            && !(ended == Condition::Completed && release::is_step(place[last].spec_version))
+            && !(ended == Condition::Completed && pre_deploy::is_step(place[last].spec_version))
         {
             slots.push(slot(last, ended));
         }

@@ -101,7 +101,7 @@ impl Plan {
             let Some(seen) = observed.services.get(name) else { continue };
             let is_it = |step: &Step| matches!(step, Step::ChangeService { name: changed, .. } if changed == name);
             // A rollback restores the services that it changes by its own rules.
-            let is_restored = wanted.is_return && (!seen.spec.task.restarts_in_place || self.steps.iter().any(is_it));
+            let is_restored = wanted.is_rollback && (!seen.spec.task.restarts_in_place || self.steps.iter().any(is_it));
             if wanted.dialect_of(name) != Dialect::Compose || is_restored {
                 continue;
             }

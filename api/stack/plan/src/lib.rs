@@ -10,7 +10,7 @@
 pub mod checkout;
 mod describe;
 pub mod directives;
-mod follow;
+mod followers;
 mod images;
 mod life_cycle;
 mod memory;
@@ -188,7 +188,7 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     for (name, (before, now)) in &wanted.followers {
         let last = observed.last.as_ref().and_then(|last| last.services.get(name));
         if let (Some(last), Some(seen)) = (last, observed.services.get(name)) {
-            match follow::changed(last, before, now, &wanted.files) {
+            match followers::changed(last, before, now, &wanted.files) {
                 Ok(spec) => {
                     let spec = with_names(&spec, &plan.names);
                     plan.change(&spec, seen, wanted, observed, how);

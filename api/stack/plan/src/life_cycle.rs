@@ -18,9 +18,9 @@ pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, obser
     let is_in_place = match seen {
         _ if is_asked && of.directives.converts_life_cycle => true,
         // A revision lists the services that had Compose's.
-        Some(_) if of.is_return && !means_compose(name, of) => false,
+        Some(_) if of.is_rollback && !means_compose(name, of) => false,
         Some(seen) => seen.task.restarts_in_place && !asks_for_swarm(name, of),
-        None => is_asked && (of.is_return || !keeps_swarm(of, observed)),
+        None => is_asked && (of.is_rollback || !keeps_swarm(of, observed)),
     };
     // A default that an earlier release gave the service changes when its tasks are replaced for another reason.
     let condition = seen.map(|seen| seen.task.restart.clone().unwrap_or_default().condition);
@@ -93,7 +93,7 @@ impl Plan {
                 continue;
             }
             let has_left_swarm = observed.last.as_ref().is_some_and(|last| asks_for_swarm(name, last));
-            let may_change = spec.task.restarts_in_place || wanted.is_return || has_left_swarm;
+            let may_change = spec.task.restarts_in_place || wanted.is_rollback || has_left_swarm;
             let is_asked = (means_compose(name, wanted) && may_change) || of_files.task.restarts_in_place;
             let before = Fields::of(spec);
             let was_in_place = std::mem::take(&mut spec.task.restarts_in_place);

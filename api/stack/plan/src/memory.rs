@@ -9,7 +9,7 @@ use super::{Fields, Observed, Plan, Step, Wanted, origin_key};
 pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     let mut whole = Wanted {
         scope: Vec::new(),
-        is_return: false,
+        is_rollback: false,
         directives: wanted.directives.remembered(),
         followers: BTreeMap::new(),
         other_names: BTreeMap::new(),

@@ -38,7 +38,7 @@ impl Plan {
         // A revision of an earlier release has none. Pods that stay without their files keep their policies.
         let is_unused = |name: &String, pods: &AppliedPods| {
             let mut services = pods.workloads.iter().map(|workload| &workload.service);
-            wanted.namespaces.as_ref().map_or(wanted.is_return, |all| !all.contains_key(name))
+            wanted.namespaces.as_ref().map_or(wanted.is_rollback, |all| !all.contains_key(name))
                 && services.all(|service| is_removed(service) || wanted.services.contains_key(service))
         };
         let unused =

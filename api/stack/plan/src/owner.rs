@@ -28,7 +28,7 @@ pub fn ownership(kind: &str, name: &str, wanted: &Wanted, last: Option<&Wanted>)
     // A file with the same name in another directory was either moved or is another file.
     let name_of = |path: &String| Path::new(path).file_name().map(ToOwned::to_owned);
     let is_alike = |file: &String| wanted.scope.iter().any(|given| name_of(given) == name_of(file));
-    if wanted.is_return || files.iter().all(is_alike) { Ownership::Uncertain } else { Ownership::Foreign }
+    if wanted.is_rollback || files.iter().all(is_alike) { Ownership::Uncertain } else { Ownership::Foreign }
 }
 
 /// The key of a `service` or `network` in [`Wanted::origins`].
@@ -85,7 +85,7 @@ mod tests {
             ownership("service", "other", &given(&["/a/x.yml"]), Some(&last(&["/a/x.yml"]))),
             Ownership::Foreign
         );
-        let back = Wanted { is_return: true, ..given(&["/a/x.yml"]) };
+        let back = Wanted { is_rollback: true, ..given(&["/a/x.yml"]) };
         assert_eq!(ownership("service", "s", &back, Some(&last(&["/a/y.yml"]))), Ownership::Uncertain);
     }
 }

@@ -42,7 +42,7 @@ impl VariableUse {
 }
 
 pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
-    let (Some(now), false) = (&wanted.directives.variables, wanted.is_return) else { return Vec::new() };
+    let (Some(now), false) = (&wanted.directives.variables, wanted.is_rollback) else { return Vec::new() };
     let known = observed.last.as_ref().and_then(|last| last.directives.variables.as_ref());
     let specs = |service: &String| {
         let present = &observed.services.get(service)?.spec;

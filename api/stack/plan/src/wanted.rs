@@ -40,8 +40,8 @@ pub struct Wanted {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scope: Vec<String>,
     /// The stack comes from an earlier revision, so the objects of later ones may be removed.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_return: bool,
+    #[serde(rename = "is_return", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_rollback: bool,
     /// Services of earlier files that the given files change, by name: (spec before, spec after).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "as_json")]
     pub followers: BTreeMap<String, (ServiceSpec, ServiceSpec)>,
@@ -82,7 +82,7 @@ impl Wanted {
         let is_compose = match &self.checkout {
             Some(checkout) => checkout.services.contains_key(service),
             // A revision has no checkout, and the specs in it do not show their life cycle.
-            None => self.is_return && (own == Dialect::Compose || self.directives.life_cycles.contains_key(service)),
+            None => self.is_rollback && (own == Dialect::Compose || self.directives.life_cycles.contains_key(service)),
         };
         match own {
             _ if is_compose => Dialect::Compose,

@@ -4,11 +4,11 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use skep_backend::control::ServiceUpdate;
 use skep_core::admission::services;
-use skep_core::orchestrator::release::Cause;
+use skep_core::orchestrator::clearance::Cause;
 use skep_core::world::World;
 use skep_docker_json::requests::{read_service_spec, service_spec};
 use skep_proto::model::extensions::Extensions;
-use skep_proto::model::release::PreDeployStep;
+use skep_proto::model::pre_deploy::PreDeployStep;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
 /// The keys of [`whole`] that Docker's `swarm.ServiceSpec` lacks.

@@ -98,7 +98,7 @@ fn targets(plan: &Plan, request: &Request, state: &dyn ClusterState) -> Option<V
             object => targets.push(name, object),
         }
     }
-    crate::order::prepare(&mut targets.all, request.wanted.is_return, &BTreeSet::new());
+    crate::order::prepare(&mut targets.all, request.wanted.is_rollback, &BTreeSet::new());
     Some(targets.all)
 }
 

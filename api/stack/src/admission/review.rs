@@ -25,13 +25,13 @@ pub fn add_to(
         plan.notes.extend(review.notes);
         warnings.extend(review.warnings);
         // The way back to an earlier release stays open.
-        if wanted.is_return {
+        if wanted.is_rollback {
             warnings.extend(review.faults);
         } else {
             plan.refusals.extend(review.faults.into_iter().map(|message| Refusal { about: name.clone(), message }));
         }
         // Under Swarm and Kubernetes, tasks wait for such a node.
-        if wanted.dialect_of(name) == Dialect::Compose && !wanted.is_return {
+        if wanted.dialect_of(name) == Dialect::Compose && !wanted.is_rollback {
             lacking.extend(review.lacking.map(|(node, missing)| (name, node, missing)));
         }
     }

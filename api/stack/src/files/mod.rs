@@ -77,7 +77,7 @@ impl Attached {
 pub(crate) async fn attach(backend: &Backend, request: &mut Request) -> Result<Attached, StackError> {
     let mounts = layout::mounts(&request.wanted);
     // Without a checkout, mounts are carried over with their files.
-    if mounts.is_empty() || (request.wanted.checkout.is_none() && !request.wanted.is_return) {
+    if mounts.is_empty() || (request.wanted.checkout.is_none() && !request.wanted.is_rollback) {
         return Ok(Attached::default());
     }
     let state = backend.control()?.current_state().await?;
@@ -96,7 +96,7 @@ async fn attach_with(
     let checkout = request.wanted.checkout.clone().unwrap_or_default();
     let (mut attached, mut marks) = (Attached::default(), Vec::new());
     let mut trees = layout::trees(mounts, &checkout);
-    if request.wanted.is_return {
+    if request.wanted.is_rollback {
         attached.refusals = restore(nodes, request, known).await;
     } else {
         // An import takes the node's content, and the client's may be that same live data.

@@ -200,7 +200,7 @@ impl Point {
             .map(|(file, content)| file.has_content.then(|| content.clone()));
         Request {
             wanted: Wanted {
-                is_return: true,
+                is_rollback: true,
                 scope: self.wanted.origins.values().flatten().cloned().collect(),
                 ..self.wanted.clone()
             },

@@ -110,7 +110,7 @@ impl NewRelease {
             replaced.extend(inherited.map(|(_, one)| (one.key(), one)));
         }
         let replaced = Vec::from_iter(replaced.into_values());
-        if release.can_undo || request.wanted.is_return {
+        if release.can_undo || request.wanted.is_rollback {
             release.one_offs = one_offs(&release, plan, &replaced, state);
         }
         let replaced = if release.can_undo { replaced } else { Vec::new() };

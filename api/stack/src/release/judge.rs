@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::state::{ClusterState, Rollout};
-use skep_proto::model::release::AwaitedPorts;
+use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::{Cause, Failure, Part};
 use skep_proto::model::{Service, Timestamp};

@@ -8,8 +8,8 @@ use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
 use skep_operations::listeners::{dead_routes, listening};
 use skep_plan::{Refusal, Wanted};
+use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::feature::Feature;
-use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{Service, ServiceSpec};
 

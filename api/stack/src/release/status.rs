@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
 use skep_docker_json::spec::service::update_word;
-use skep_proto::model::release::AwaitedPorts;
+use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
-use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{ContainerId, Task, TaskState, Timestamp};
 
 use super::StoredRelease;
@@ -101,7 +101,7 @@ fn activity(state: &dyn ClusterState, member: &Member) -> Option<&'static str> {
         return None;
     }
     let task = state.task(member.rollout.failed.or(member.rollout.waiting)?)?;
-    let is_up = task.in_place().is_some_and(|status| status.phase == PodPhase::Unready);
+    let is_up = task.in_place().is_some_and(|status| status.phase == TaskPhase::Unready);
     match task.status.reason {
         Some(Reason::Unhealthy { .. }) if is_up => Some("its container keeps running, but is not healthy yet"),
         None if task.status.state == TaskState::Preparing => Some("its node fetches the image or prepares mounts"),

@@ -195,7 +195,7 @@ fn new_images(request: &Request, state: &dyn ClusterState) -> Result<BTreeMap<St
         _ => None,
     };
     let specs = plan(wanted, &observed, request.how).steps.into_iter().filter_map(image);
-    let specs = specs.filter(|(name, _)| wanted.dialect_of(name) == Dialect::Compose && !wanted.is_return);
+    let specs = specs.filter(|(name, _)| wanted.dialect_of(name) == Dialect::Compose && !wanted.is_rollback);
     Ok(specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect())
 }
 

@@ -113,7 +113,7 @@ fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
         let spec = result.services.entry(name.clone()).or_insert_with(|| spec.clone());
         let ran_anywhere = spec.storage.as_ref().is_some_and(|storage| storage.nodes.is_empty());
         let unsent = spec.inherit_storage(&present.spec, Rewrite::Deploy);
-        if wanted.is_return {
+        if wanted.is_rollback {
             spec.inherit_storage(&present.spec, Rewrite::Rollback);
             if ran_anywhere && spec.mounts().all(|mount| mount.host_path().is_none()) && has_no_paths {
                 spec.storage.iter_mut().for_each(|storage| storage.nodes.clear());

@@ -266,7 +266,7 @@ fn a_rollback_that_drops_the_only_path_unties_the_service() {
     site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
     let first = skep_plan::Wanted {
         services: [("demo_db".into(), site.spec("db"))].into(),
-        is_return: true,
+        is_rollback: true,
         ..Default::default()
     };
     site.apply(&["db: volumes: ['v:/v', './c:/c']"], "v: ").unwrap();

@@ -9,7 +9,7 @@ use skep_proto::model::{Service, ServiceSpec};
 
 use super::refusal::to_control_error;
 use crate::allocator::owners::{Owner, gateway_ports, number, owners};
-use crate::orchestrator::release::Cause;
+use crate::orchestrator::clearance::Cause;
 use crate::store::{Refusal, State, gateway_conflict};
 
 /// They release a port when their service moves here, and nodes report that seconds later. So they refuse nothing.

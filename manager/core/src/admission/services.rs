@@ -10,7 +10,7 @@ use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
 use skep_proto::model::extensions::{Extensions, remove_marks};
 use skep_proto::model::kube::namespace::dns_label;
 use skep_proto::model::kube::pod_security::Policy;
-use skep_proto::model::release::PreDeployRun;
+use skep_proto::model::pre_deploy::PreDeployRun;
 use skep_proto::model::service::{Endpoint, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
@@ -18,7 +18,7 @@ use skep_proto::model::{Dialect, Meta, Service, ServiceId, ServiceSpec, autoscal
 use skep_proto::settings::{self, mistakes};
 
 use super::{addresses, lookup, networks, ports, routes, spec, versions, workloads};
-use crate::orchestrator::release::{self, Cause};
+use crate::orchestrator::clearance::{self, Cause};
 use crate::store::{Change, Group, State};
 
 pub fn create(id: ServiceId, spec: ServiceSpec, cause: Cause, state: &State) -> Result<Change, ControlError> {
@@ -57,7 +57,7 @@ fn created(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State) ->
     Ok(Service {
         id,
         meta: Meta::default(),
-        release: release::on_write(None, &spec, cause, state),
+        clearance: clearance::on_write(None, &spec, cause, state),
         spec,
         spec_version: 0,
         previous: None,
@@ -159,9 +159,9 @@ pub fn changed_for(
         message: "manually requested rollback".into(),
     });
     crate::autoscale::canary::on_update(&mut service, &spec, cause != Cause::Change, state);
-    service.release = release::on_write(Some(old), &spec, cause, state);
+    service.clearance = clearance::on_write(Some(old), &spec, cause, state);
     // A step that has failed stays the reason why nothing happens.
-    if service.release.and_then(|release| release.pre_deploy).is_some_and(|run| run != PreDeployRun::default()) {
+    if service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run != PreDeployRun::default()) {
         service.update_status.clone_from(&old.update_status);
     }
     service.spec = spec;

@@ -8,7 +8,7 @@ use skep_proto::model::{ConfigId, DocumentId, NetworkId, SecretId, ServiceId, Se
 
 use super::refusal::to_control_error;
 use super::{documents, ingress, lookup, networks, secrets, services};
-use crate::orchestrator::release::Cause;
+use crate::orchestrator::clearance::Cause;
 use crate::store::{Change, Group, Kind, State};
 
 /// The changes of an action. They remove the documents that it consumes, so it takes effect once.

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::compose::ComposeService;
 use skep_proto::model::feature::Feature;
-use skep_proto::model::release::{self, AwaitedPorts};
+use skep_proto::model::pre_deploy;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PublishMode};
 use skep_proto::model::session::{AssignedTask, SpecKey};
@@ -56,7 +57,7 @@ fn is_single(spec: &ServiceSpec) -> bool {
 
 /// Routes may change without a new spec, so they are read from the service and not from the task's spec.
 fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
-    if !may_start(view, task) || release::is_step(task.spec_version) {
+    if !may_start(view, task) || pre_deploy::is_step(task.spec_version) {
         return None;
     }
     let (service, is_new) = (view.service(task.service?)?, task.state < TaskState::Running);
@@ -140,7 +141,7 @@ pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Opti
     if addresses.is_empty() && mesh.is_none() {
         return None;
     }
-    let is_step = release::is_step(task.spec_version);
+    let is_step = pre_deploy::is_step(task.spec_version);
     Some(EndpointView {
         task: task.id,
         service: task.service,
@@ -187,7 +188,7 @@ pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
 
 /// Names of a single task on a network: Compose's for its container, and the aliases that contain the slot.
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
-    let service = task.service.filter(|_| !release::is_step(task.spec_version));
+    let service = task.service.filter(|_| !pre_deploy::is_step(task.spec_version));
     let Some(service) = service.and_then(|id| view.service(id)) else { return Vec::new() };
     let of_compose = ComposeService::of(&service.spec).and_then(|own| own.numbered_name(task.slot));
     // Most services have none, and this runs for each task: ids are read only where one is.

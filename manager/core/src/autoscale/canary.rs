@@ -10,7 +10,7 @@ use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskState, Timestamp}
 
 use super::Input;
 use crate::orchestrator::in_place;
-use crate::orchestrator::{self, release};
+use crate::orchestrator::{self, clearance};
 use crate::store::{State, TaskRow};
 
 /// A step with fewer requests proves nothing.
@@ -37,7 +37,7 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
     let undoes_failures = service.spec.update.as_ref().is_some_and(|u| u.failure_action == FailureAction::Rollback);
     // The target of a rollback stays the spec that has proved itself.
     let is_unproved = share(service).is_some()
-        || (state.supports(Feature::Compose) && release::is_held(state, service))
+        || (state.supports(Feature::Compose) && clearance::is_held(state, service))
         || earlier.is_some_and(|earlier| earlier > present && (rules.is_some() || (undoes_failures && present == 0)));
     if is_rollback {
         // Only a return to the stable spec has tasks to keep requests on.

@@ -1,7 +1,7 @@
 //! Dependencies between services.
 //!
 //! The conditions are in a label ([`skep_proto::labels::DEPENDS_ON_LABEL`]), so they apply however the service was
-//! created. A new spec waits until all of them hold ([`super::release`]). Later starts of its tasks, as after a failure
+//! created. A new spec waits until all of them hold ([`super::clearance`]). Later starts of its tasks, as after a failure
 //! or an outage of all nodes, wait a short time, and only for services that are about to run. A running task is never
 //! stopped because a condition is no longer met.
 
@@ -79,7 +79,7 @@ fn is_paused(service: &Service) -> bool {
 }
 
 fn has_failed(state: &State, service: &Service, now: Timestamp) -> bool {
-    if is_paused(service) && service.release.is_some_and(|release| !release.is_cleared) {
+    if is_paused(service) && service.clearance.is_some_and(|own| !own.is_cleared) {
         return true;
     }
     let mut newest: BTreeMap<u32, (u32, &TaskRow)> = BTreeMap::new();
@@ -99,7 +99,7 @@ fn has_failed(state: &State, service: &Service, now: Timestamp) -> bool {
 }
 
 fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
-    if service.release.is_some_and(|release| release.has_completed) {
+    if service.clearance.is_some_and(|own| own.has_completed) {
         return true;
     }
     // While an update is paused, tasks of the old spec count too: no others will start.

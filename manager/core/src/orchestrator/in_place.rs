@@ -6,7 +6,7 @@ mod tests;
 
 use std::time::Duration;
 
-use skep_proto::model::status::{PodPhase, Reason};
+use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{TaskState, Timestamp};
 
 use super::dependency::FAILURES;
@@ -18,20 +18,20 @@ use crate::store::{State, TaskRow};
 /// The first restarts follow each other within a second, which is too short for a verdict.
 const LOOP_TIME: Duration = Duration::from_secs(10);
 
-fn phase(state: &State, handle: u32) -> Option<PodPhase> {
+fn phase(state: &State, handle: u32) -> Option<TaskPhase> {
     state.in_place(handle).map(|status| status.phase)
 }
 
 pub fn is_unready(state: &State, handle: u32) -> bool {
-    phase(state, handle).is_some_and(|phase| phase != PodPhase::Ready)
+    phase(state, handle).is_some_and(|phase| phase != TaskPhase::Ready)
 }
 
 pub fn is_stopped(state: &State, handle: u32) -> bool {
-    phase(state, handle) == Some(PodPhase::Stopped)
+    phase(state, handle) == Some(TaskPhase::Stopped)
 }
 
 pub fn has_no_process(state: &State, handle: u32) -> bool {
-    matches!(phase(state, handle), Some(PodPhase::Stopped | PodPhase::BackingOff))
+    matches!(phase(state, handle), Some(TaskPhase::Stopped | TaskPhase::BackingOff))
 }
 
 pub fn is_unhealthy(state: &State, handle: u32) -> bool {
@@ -62,7 +62,7 @@ pub fn has_failed(state: &State, handle: u32, row: &TaskRow) -> bool {
 
 /// Whether it waits for a restart after several crashes. An attempt that runs may still succeed.
 pub fn is_looping(state: &State, handle: u32, row: &TaskRow) -> bool {
-    state.in_place(handle).is_some_and(|status| status.phase == PodPhase::BackingOff && status.ends() >= FAILURES)
+    state.in_place(handle).is_some_and(|status| status.phase == TaskPhase::BackingOff && status.ends() >= FAILURES)
         && crashed_at(state, handle, row).is_some_and(|at| at.since(Timestamp(row.status_ms)) >= LOOP_TIME)
 }
 

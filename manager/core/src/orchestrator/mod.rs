@@ -4,6 +4,7 @@
 //! as a slot of a global service. The number of slots, and how fast an update proceeds, is decided over all slots
 //! (`replicated`, `global`, [`job`], `update`, and `paced` for the workloads of Kubernetes).
 
+pub mod clearance;
 pub mod departure;
 pub mod dependency;
 mod global;
@@ -13,7 +14,6 @@ pub mod job;
 mod members;
 mod paced;
 pub mod rebalance;
-pub mod release;
 mod replicated;
 pub mod restart;
 pub mod revision;
@@ -133,23 +133,23 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     if service.pending_delete {
         return remove_all(&input);
     }
-    if service.release.is_some_and(|release| release.has_completed) {
+    if service.clearance.is_some_and(|own| own.has_completed) {
         let rows = state.rows_of_service(reference);
         let groups = rows.filter_map(|(handle, row)| remove(handle, row)).map(Group::of).collect();
         return Plan { groups, recheck_at: None };
     }
-    let is_held = release::is_held(state, service);
-    let mut plan = release::plan(&input, is_held, env);
+    let is_held = clearance::is_held(state, service);
+    let mut plan = clearance::plan(&input, is_held, env);
     if !plan.groups.is_empty() {
         return plan;
     }
-    let previous = service.previous.as_ref().filter(|_| is_held && service.release.is_some());
+    let previous = service.previous.as_ref().filter(|_| is_held && service.clearance.is_some());
     let previous = previous.filter(|_| !service.spec.mode.is_job());
     match previous.and_then(|previous| state.spec(reference, previous.spec_version)) {
         // A one-off that a rollback has restored must not run now.
         Some(previous) if previous.tasks == 0 && !is_always_restarted(&previous.task) => return plan,
         Some(previous) => input = Input { service: &previous.service, is_previous: true, ..input },
-        None if service.release.is_some_and(|release| release.pre_deploy.is_some()) => return plan,
+        None if service.clearance.is_some_and(|own| own.pre_deploy.is_some()) => return plan,
         None => {}
     }
     input.waits = (is_held && !input.is_previous) || input.delays_restart(env.now, &mut plan);

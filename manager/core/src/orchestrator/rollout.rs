@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use skep_cluster::state::Rollout;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, release};
+use skep_proto::model::{Service, ServiceMode, TaskState, Timestamp, pre_deploy};
 
 use super::dependency::{self, FAILURES};
 use super::restart::Decision;
@@ -28,7 +28,7 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
         if !row.is_dead() && must_move(state, row) == Some(MustMove::Lost) {
             continue;
         }
-        let is_earlier = release::without_step(row.spec_version) != service.iteration();
+        let is_earlier = pre_deploy::without_step(row.spec_version) != service.iteration();
         let runs = row.is_running() && !in_place::has_no_process(state, handle);
         if is_earlier && runs && (row.is_step() || dependency::is_migration(state, service)) {
             rollout.earlier_migration = Some(row.id);
@@ -46,7 +46,7 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
         ServiceMode::Global | ServiceMode::GlobalJob => slots.len().max(1) as u64,
     };
     slots.values().for_each(|rows| add_slot(&mut rollout, state, service, rows, now));
-    if service.release.is_some_and(|release| release.has_completed) {
+    if service.clearance.is_some_and(|own| own.has_completed) {
         rollout.ready = rollout.wanted;
     }
     rollout.is_busy |= rollout.earlier_migration.is_some() || service.canary.is_some();

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use skep_proto::model::kube::order::{Order, Pace};
-use skep_proto::model::release::Release;
+use skep_proto::model::pre_deploy::Clearance;
 use skep_proto::model::service::{FailureAction, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::{Dialect, Service, TaskId, TaskState, Timestamp, autoscale, canary};
@@ -390,6 +390,6 @@ pub(crate) fn roll_back(service: &Service, message: String, now: Timestamp) -> O
     spec.inherit_storage(&service.spec, Rewrite::Rollback);
     autoscale::keep_count(&mut spec, service.spec.mode);
     let status = UpdateStatus { state: UpdateState::RollbackStarted, started_at: now, completed_at: None, message };
-    let release = service.release.map(|_| Release::CLEARED);
-    Some(Service { spec, previous: None, update_status: Some(status), release, ..service.clone() })
+    let clearance = service.clearance.map(|_| Clearance::CLEARED);
+    Some(Service { spec, previous: None, update_status: Some(status), clearance, ..service.clone() })
 }

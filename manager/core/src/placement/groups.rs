@@ -86,6 +86,6 @@ fn shared(spec: &ServiceSpec) -> SharedSpec {
         runs: None,
         canary: None,
         decision: None,
-        release: None,
+        clearance: None,
     }))
 }

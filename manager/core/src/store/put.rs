@@ -14,7 +14,7 @@ use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
     ServiceMode, Timestamp, Version, schedule,
 };
-use skep_proto::model::{release, route};
+use skep_proto::model::{pre_deploy, route};
 
 use super::apply::Context;
 use super::digest::{self, Domain};
@@ -254,8 +254,8 @@ impl State {
         let object = self.services.lookup(reference).expect("just put").clone();
         self.derived.add_routes(&object, reference.handle());
         self.specs.entry((reference.handle(), version)).or_insert_with(|| SharedSpec::of(&object));
-        for (step, position) in object.spec.task.pre_deploy.iter().take(release::MAX_STEPS).zip(0..) {
-            let spec_version = release::step_version(version, position);
+        for (step, position) in object.spec.task.pre_deploy.iter().take(pre_deploy::MAX_STEPS).zip(0..) {
+            let spec_version = pre_deploy::step_version(version, position);
             let of_step =
                 || Service { spec: step.spec(&object.spec), spec_version, previous: None, ..(*object).clone() };
             self.specs.entry((reference.handle(), spec_version)).or_insert_with(|| SharedSpec::of(&of_step().into()));
@@ -366,7 +366,7 @@ impl State {
         let object = self.services.at(service);
         let kept = |version: u64| {
             object.is_some_and(|s| {
-                s.spec_version == release::without_step(version)
+                s.spec_version == pre_deploy::without_step(version)
                     || s.iteration() == version
                     || s.previous.as_ref().is_some_and(|p| p.spec_version == version)
             })

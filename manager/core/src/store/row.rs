@@ -102,7 +102,7 @@ impl TaskRow {
 
     /// Whether it runs a pre-deploy step. It is in a slot only to be placed like that slot's task.
     pub fn is_step(&self) -> bool {
-        skep_proto::model::release::is_step(self.spec_version)
+        skep_proto::model::pre_deploy::is_step(self.spec_version)
     }
 
     /// Identifies the slot among those of its service: its number, or the node's handle for a global service.

@@ -8,7 +8,7 @@ use std::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, PublishMode};
-use skep_proto::model::status::{PodPhase, PodStatus, Reason};
+use skep_proto::model::status::{PodStatus, Reason, TaskPhase};
 use skep_proto::model::{TaskState, TaskStatus, Timestamp};
 use skep_proto::text::clip;
 use skep_wire::convert::{self, WireForm};
@@ -56,7 +56,7 @@ impl Hash for Code {
 
 impl Codes {
     pub(super) fn is_ready(&self) -> bool {
-        convert::decode_pod_status(&self.pod.0, "").is_some_and(|status| status.phase == PodPhase::Ready)
+        convert::decode_pod_status(&self.pod.0, "").is_some_and(|status| status.phase == TaskPhase::Ready)
     }
 
     pub fn is_empty(&self) -> bool {

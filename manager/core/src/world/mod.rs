@@ -20,7 +20,7 @@ use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{Endpoint, EndpointSpec};
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{
     Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, Meta, Network, NetworkId, NetworkSpec,
     Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, Service, ServiceId, ServiceMode, ServiceSpec, Task,
@@ -220,7 +220,7 @@ impl World {
             runs: None,
             canary: None,
             decision: None,
-            release: None,
+            clearance: None,
         };
         self.apply(Change::create(&service));
         service.id
@@ -345,7 +345,7 @@ impl World {
                 _ => continue,
             };
             let has_details = state.spec_of(row).is_some_and(|spec| PodDetails::of_task(&spec.task).is_some());
-            let pod = (has_details && to == TaskState::Running).then(|| PodPhase::Ready.into());
+            let pod = (has_details && to == TaskState::Running).then(|| TaskPhase::Ready.into());
             let status = TaskStatus { pod, ..TaskStatus::new(to, self.now) };
             groups.extend(state.report_status(row.reference(handle), &status).map(Group::of));
         }

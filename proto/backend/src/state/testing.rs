@@ -94,7 +94,7 @@ impl World {
             runs: None,
             canary: None,
             decision: None,
-            release: None,
+            clearance: None,
         });
         ServiceBuilder { world: self }
     }

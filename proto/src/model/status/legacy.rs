@@ -4,8 +4,8 @@
 //! one has written. Those releases do not change, so a new reason needs nothing here.
 
 use super::{
-    ContainerRun, Filter, FilterCount, MissingDriver, NodeNames, PodContainerStatus, PodPhase, PodStatus, Reason,
-    Rejections, VolumeProblem,
+    ContainerRun, Filter, FilterCount, MissingDriver, NodeNames, PodContainerStatus, PodStatus, Reason, Rejections,
+    TaskPhase, VolumeProblem,
 };
 use crate::model::Timestamp;
 use crate::text::MAX_STATUS_TEXT;
@@ -61,7 +61,7 @@ pub fn reason(text: &str) -> Option<Reason> {
 pub fn pod_status(message: &str) -> Option<PodStatus> {
     let (message, ends) = message.split_once("; ends:").unwrap_or((message, ""));
     let (phase, restarts) = message.split_once("; restarts:").unwrap_or((message, ""));
-    let phase = PodPhase::ALL.into_iter().find(|known| known.as_str() == phase)?;
+    let phase = TaskPhase::ALL.into_iter().find(|known| known.as_str() == phase)?;
     let container = |count: &str| Some(PodContainerStatus { restarts: count.parse().ok()?, ..Default::default() });
     let mut containers: Vec<_> = restarts.split_whitespace().map(container).collect::<Option<_>>()?;
     // A message has no room for the restarts of more containers.

@@ -9,5 +9,5 @@ mod pod;
 mod reason;
 
 pub use placement::{Filter, FilterCount, MissingDriver, NodeNames, Rejections, VolumeProblem};
-pub use pod::{ContainerRun, PodContainerState, PodContainerStatus, PodPhase, PodStatus};
+pub use pod::{ContainerRun, PodContainerState, PodContainerStatus, PodStatus, TaskPhase};
 pub use reason::Reason;

@@ -7,13 +7,14 @@ use crate::model::{TaskSpec, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodStatus {
-    pub phase: PodPhase,
+    pub phase: TaskPhase,
     /// In the order of the task's spec. The list of a 0.3.0 node may be shorter.
     pub containers: Vec<PodContainerStatus>,
 }
 
+/// Of a pod, or of a task whose node restarts its container in place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PodPhase {
+pub enum TaskPhase {
     Ready,
     /// A main container has not been started yet.
     Initializing,
@@ -69,7 +70,7 @@ impl PodStatus {
     /// such status, and are running only once they are healthy.
     pub fn is_ready(status: Option<&Self>, spec: &TaskSpec) -> bool {
         match status {
-            Some(status) => status.phase == PodPhase::Ready,
+            Some(status) => status.phase == TaskPhase::Ready,
             None => PodDetails::of_task(spec).is_none(),
         }
     }
@@ -82,7 +83,7 @@ impl PodStatus {
     /// The number of restarts, with one that is pending.
     pub fn ends(&self) -> usize {
         let restarts: usize = self.containers.iter().map(|container| container.restarts as usize).sum();
-        restarts + usize::from(self.phase == PodPhase::BackingOff)
+        restarts + usize::from(self.phase == TaskPhase::BackingOff)
     }
 
     /// The containers that are restarted within this task, by index, with their last runs.
@@ -91,13 +92,13 @@ impl PodStatus {
     }
 }
 
-impl From<PodPhase> for PodStatus {
-    fn from(phase: PodPhase) -> Self {
+impl From<TaskPhase> for PodStatus {
+    fn from(phase: TaskPhase) -> Self {
         Self { phase, containers: Vec::new() }
     }
 }
 
-impl PodPhase {
+impl TaskPhase {
     pub const ALL: [Self; 5] = [Self::Ready, Self::Initializing, Self::Unready, Self::BackingOff, Self::Stopped];
 
     pub fn as_str(self) -> &'static str {

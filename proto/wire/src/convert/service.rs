@@ -8,7 +8,7 @@ use crate::objects::service_mode::{Global, GlobalJob, Mode, Replicated, Replicat
 use skep_proto::model::canary::Canary;
 use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::order::{Members, Order, Pace};
-use skep_proto::model::release::{PreDeployRun, PreDeployStep, Release};
+use skep_proto::model::pre_deploy::{Clearance, PreDeployRun, PreDeployStep};
 use skep_proto::model::service::Decision;
 use skep_proto::model::service::{
     Endpoint, EndpointMode, EndpointSpec, FailureAction, PreviousSpec, Protocol, PublishMode, ScheduledRuns,
@@ -29,9 +29,9 @@ record!(Service {
     runs,
     canary,
     decision,
-    release
+    clearance
 });
-record!(Release { is_cleared, pre_deploy, has_completed });
+record!(Clearance { is_cleared, pre_deploy, has_completed });
 record!(PreDeployRun { step, task, has_failed });
 record!(PreDeployStep { command, args, image, user, dir, env, privileged });
 record!(Canary { stable, began, step, since });

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use skep_proto::model::release::AwaitedPorts;
+use skep_proto::model::awaited_ports::AwaitedPorts;
 
 use super::DecodeError;
 use super::error::{At, FieldError};

@@ -3,8 +3,8 @@
 
 use prost::Message as _;
 use skep_proto::model::status::{
-    ContainerRun, Filter, FilterCount, MissingDriver, NodeNames, PodContainerState, PodContainerStatus, PodPhase,
-    PodStatus, Reason, Rejections, VolumeProblem, legacy,
+    ContainerRun, Filter, FilterCount, MissingDriver, NodeNames, PodContainerState, PodContainerStatus, PodStatus,
+    Reason, Rejections, TaskPhase, VolumeProblem, legacy,
 };
 use skep_proto::model::{TaskState, TaskStatus, Timestamp};
 use skep_proto::text::clip;
@@ -94,7 +94,7 @@ choice!(Filter {
     HostPaths,
 });
 record!(PodStatus { phase, containers });
-choice!(PodPhase { Ready, Initializing, Unready, BackingOff, Stopped });
+choice!(TaskPhase { Ready, Initializing, Unready, BackingOff, Stopped });
 record!(PodContainerStatus { state, is_started, is_ready, restarts, last_run, message });
 variants! { PodContainerState in pod_container_state:
     Waiting {}

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use proptest::prelude::*;
 
+use skep_proto::model::awaited_ports::*;
 use skep_proto::model::backup::*;
 use skep_proto::model::canary::Canary;
 use skep_proto::model::cluster::{JoinTokens, RootCa, RootRotation, Unlock};
@@ -27,9 +28,9 @@ use skep_proto::model::listener::Listener;
 use skep_proto::model::network::{IpamConfig, Subnet};
 use skep_proto::model::node::{Departure, ManagerMembership, NodeHealth, NodeProblem, NodeTrust, WireGuard};
 use skep_proto::model::pod::*;
+use skep_proto::model::pre_deploy::*;
 use skep_proto::model::protection::{Capture, Hooks};
 use skep_proto::model::recovery::*;
-use skep_proto::model::release::*;
 use skep_proto::model::repository::*;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::sent_files::{SentFiles, SentPart};
@@ -214,9 +215,9 @@ structs! {
     Meta { version, created_at, updated_at }
     Driver { name, options }
     Service {
-        id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs, canary, decision, release
+        id, meta, spec, spec_version, previous, endpoint, update_status, pending_delete, runs, canary, decision, clearance
     }
-    Release { is_cleared, pre_deploy, has_completed }
+    Clearance { is_cleared, pre_deploy, has_completed }
     PreDeployRun { step, task, has_failed }
     PreDeployStep { command, args, image, user, dir, env, privileged }
     AwaitedPorts { ports, timeout, published }
@@ -395,7 +396,7 @@ enums! {
     Protocol { Tcp, Udp, Sctp }
     PublishMode { Ingress, Host }
     Role { Main, Init, Sidecar }
-    PodPhase { Ready, Initializing, Unready, BackingOff, Stopped }
+    TaskPhase { Ready, Initializing, Unready, BackingOff, Stopped }
     ProjectionKind { Text, Data, Token, Roots }
     Operator { In, NotIn, Exists, Absent, Greater, Less }
     Pull { Always, IfNotPresent, Never }

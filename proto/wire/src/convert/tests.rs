@@ -136,7 +136,7 @@ fn service() -> objects::Service {
         pending_delete: false,
         canary: None,
         decision: None,
-        release: None,
+        clearance: None,
         runs: None,
     };
     (&service).into()

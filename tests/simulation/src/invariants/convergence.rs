@@ -55,7 +55,7 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
         let is_held = matches!(update, Some(UpdateState::Updating | UpdateState::RollbackStarted));
         let name = &service.spec.annotations.name;
         let waits = state.tasks_of_service(service.id).into_iter().any(is_waiting)
-            || service.release.is_some_and(|release| !release.is_cleared);
+            || service.clearance.is_some_and(|own| !own.is_cleared);
         ensure!(!is_held || waits, "the update of {name} is being monitored");
         let (Some(Autoscale { min, .. }), mode) = (Autoscale::of(&service.spec), service.spec.mode) else { continue };
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
@@ -181,7 +181,7 @@ fn has_lost_data(world: &World, service: &Service) -> bool {
 fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result<()> {
     let name = &service.spec.annotations.name;
     ensure!(!service.pending_delete, "{name} is still being removed");
-    if has_lost_data(world, service) || service.release.is_some_and(|release| release.has_completed) {
+    if has_lost_data(world, service) || service.clearance.is_some_and(|own| own.has_completed) {
         return Ok(());
     }
     let update = service.update_status.as_ref().map(|status| status.state);

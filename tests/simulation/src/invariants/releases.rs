@@ -8,7 +8,7 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::{Cause, Failure, Part, Release, State};
 use skep_proto::model::status::Reason;
-use skep_proto::model::{NodeState, Service, Task, TaskState, release};
+use skep_proto::model::{NodeState, Service, Task, TaskState, pre_deploy};
 
 use super::Invariant;
 use crate::machine::containers::{Deed, Program};
@@ -54,7 +54,7 @@ impl Invariant for Releases {
 
     fn on_state(&mut self, world: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
         for task in state.tasks().filter(|task| task.service_name.starts_with(STACK) && has_failed(state, task)) {
-            self.failed.insert((task.service_name.clone(), release::without_step(task.spec_version)));
+            self.failed.insert((task.service_name.clone(), pre_deploy::without_step(task.spec_version)));
         }
         let seems_stable = |task: &&Task| {
             task.status.state == TaskState::Running
@@ -171,7 +171,7 @@ fn has_failed(state: &Observed, task: &Task) -> bool {
     let is_node_lost =
         task.node.is_some_and(|node| state.nodes().get(node).is_none_or(|node| node.state != NodeState::Ready));
     // A pre-deploy step is not repeated, so it has also failed if it was stopped or its node is lost.
-    let is_cut_short = release::is_step(task.spec_version)
+    let is_cut_short = pre_deploy::is_step(task.spec_version)
         && task.status.state != TaskState::Complete
         && (is_node_lost || task.desired > TaskState::Running || task.status.state.is_terminal());
     is_cut_short || has_ended_badly(task) || matches!(task.status.reason, Some(Reason::Unhealthy { .. }))

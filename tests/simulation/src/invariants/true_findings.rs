@@ -172,9 +172,9 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     let is_returning = world.ordeal.is_none() && !world.is_calm(RETURN);
     let seems_to_run = |id| state.tasks_of_service(id).iter().any(|task| task.status.state == TaskState::Running);
     let has_completed = |service: &Service| {
-        service.release.is_some_and(|release| release.has_completed)
+        service.clearance.is_some_and(|own| own.has_completed)
             || state.tasks_of_service(service.id).iter().any(|task| {
-                task.status.state == TaskState::Complete && !skep_proto::model::release::is_step(task.spec_version)
+                task.status.state == TaskState::Complete && !skep_proto::model::pre_deploy::is_step(task.spec_version)
             })
     };
     let is_missing = |service: &&Arc<Service>| {

@@ -1,7 +1,7 @@
 //! The status that a pod reports of its containers.
 
 use skep_proto::model::pod::Role;
-use skep_proto::model::status::{ContainerRun, PodContainerState, PodContainerStatus, PodPhase, PodStatus};
+use skep_proto::model::status::{ContainerRun, PodContainerState, PodContainerStatus, PodStatus, TaskPhase};
 use skep_proto::model::task::RestartCondition;
 
 use super::{Member, to_restart};
@@ -23,13 +23,13 @@ pub fn of(members: &[Member], restart: RestartCondition, earlier: impl Fn(usize)
     };
     let containers: Vec<_> = members.iter().enumerate().map(container).collect();
     let phase = if members.iter().any(|member| member.role == Role::Main && member.was_never_started()) {
-        PodPhase::Initializing
+        TaskPhase::Initializing
     } else if !waiting.is_empty() {
-        PodPhase::BackingOff
+        TaskPhase::BackingOff
     } else if members.iter().zip(&containers).any(|(member, status)| member.is_live() && !status.is_ready) {
-        PodPhase::Unready
+        TaskPhase::Unready
     } else {
-        PodPhase::Ready
+        TaskPhase::Ready
     };
     PodStatus { phase, containers }
 }

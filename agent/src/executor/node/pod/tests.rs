@@ -83,17 +83,17 @@ fn exit(code: i32, error: &str) -> Containers {
 
 #[test]
 fn each_container_of_a_pod_has_its_own_state_and_readiness() {
-    use skep_proto::model::status::{PodContainerState as State, PodPhase};
+    use skep_proto::model::status::{PodContainerState as State, TaskPhase};
     let mut all = members(&[(Main, runs()), (Main, runs()), (Init, ended(0, 1))]);
     all[1].probed.ready = false;
     let pod = status::of(&all, RestartCondition::Any, |_| None);
     let flags = Vec::from_iter(pod.containers.iter().map(|one| (one.is_started, one.is_ready)));
-    assert_eq!((pod.phase, flags), (PodPhase::Unready, vec![(true, true), (true, false), (false, false)]));
+    assert_eq!((pod.phase, flags), (TaskPhase::Unready, vec![(true, true), (true, false), (false, false)]));
     assert!(matches!(pod.containers[1].state, Some(State::Running { .. })));
     assert!(matches!(pod.containers[2].state, Some(State::Ended { run: ContainerRun { exit_code: 0, .. } })));
     assert_eq!(pod.to_string(), "not ready", "an earlier manager takes each listed end for a restart");
     let pod = status::of(&members(&[(Main, created()), (Init, runs())]), RestartCondition::Any, |_| None);
-    assert_eq!((pod.phase, pod.containers[0].state), (PodPhase::Initializing, Some(State::Waiting)));
+    assert_eq!((pod.phase, pod.containers[0].state), (TaskPhase::Initializing, Some(State::Waiting)));
 }
 
 #[test]

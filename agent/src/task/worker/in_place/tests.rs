@@ -1,7 +1,7 @@
 //! The whole agent with a node in memory, on a paused clock.
 
+use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::release::AwaitedPorts;
 use skep_proto::model::session::{AssignedTask, AssignmentChange, Assignments, ManagerMessage};
 use skep_proto::model::standby::PrimaryOrder;
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
@@ -61,7 +61,7 @@ fn lose_managers(world: &World) {
 }
 
 /// State, phase, and the number of starts.
-fn reported(world: &World) -> (TaskState, PodPhase, u32) {
+fn reported(world: &World) -> (TaskState, TaskPhase, u32) {
     let status = world.managers.inner().last[&ID].clone();
     (status.state, status.pod.unwrap().phase, world.node.starts()[&ID])
 }
@@ -95,7 +95,7 @@ async fn a_stop_outlasts_the_daemon() {
     world.crash().await;
     world.start();
     sleep(LONG).await;
-    assert_eq!(reported(&world), (TaskState::Running, PodPhase::Stopped, 1));
+    assert_eq!(reported(&world), (TaskState::Running, TaskPhase::Stopped, 1));
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,17 +108,17 @@ async fn a_slow_start_outlasts_its_health_check_and_the_time_for_its_ports() {
     assert!(matches!(world.managers.inner().last[&ID].reason, Some(Reason::NotListening { .. })));
     world.node.set_health(ID, HealthStatus::Unhealthy);
     sleep(LONG).await;
-    assert_eq!(reported(&world), (TaskState::Starting, PodPhase::Unready, 1));
+    assert_eq!(reported(&world), (TaskState::Starting, TaskPhase::Unready, 1));
     world.node.set_health(ID, HealthStatus::Healthy);
     world.node.set_closed(ID, 80, false);
     sleep(LONG).await;
-    assert_eq!(reported(&world), (TaskState::Running, PodPhase::Ready, 1));
+    assert_eq!(reported(&world), (TaskState::Running, TaskPhase::Ready, 1));
     assert_eq!(world.managers.inner().last[&ID].reason, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unhealthy_container_is_restarted_only_while_another_replica_serves() {
-    for (serving, phase, starts) in [(false, PodPhase::Unready, 1), (true, PodPhase::Ready, 2)] {
+    for (serving, phase, starts) in [(false, TaskPhase::Unready, 1), (true, TaskPhase::Ready, 2)] {
         let world = running(RestartCondition::Any, None).await;
         let other = EndpointView {
             task: TaskId(2),

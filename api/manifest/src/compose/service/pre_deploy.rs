@@ -2,7 +2,7 @@
 
 use skep_proto::labels::PRE_DEPLOY_KEY;
 use skep_proto::model::ServiceMode;
-use skep_proto::model::release::{MAX_STEPS, PreDeployStep};
+use skep_proto::model::pre_deploy::{MAX_STEPS, PreDeployStep};
 
 use super::environment;
 use crate::Problems;

@@ -1,8 +1,8 @@
 use skep_proto::model::NodeState;
 use skep_proto::model::node::NodeHealth;
-use skep_proto::model::release::Release;
+use skep_proto::model::pre_deploy::Clearance;
 use skep_proto::model::service::PreviousSpec;
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 
 use super::*;
 use crate::findings::{self, Outputs};
@@ -57,7 +57,7 @@ fn the_late_stop_of_a_task_on_a_lost_node_does_not_restart_the_minute() {
     world.node("w1").state = NodeState::Down;
     replace(&mut world, TaskState::Running).node = Some(world.nodes[0].id);
     pass(&mut world, 59);
-    (world.tasks[0].status.pod, world.tasks[0].meta.updated_at) = (Some(PodPhase::Ready.into()), world.now);
+    (world.tasks[0].status.pod, world.tasks[0].meta.updated_at) = (Some(TaskPhase::Ready.into()), world.now);
     assert_eq!(problems(&world), [""; 0]);
     pass(&mut world, 1);
     assert!(problems(&world)[0].starts_with("web is not running: its task on m1"));
@@ -111,7 +111,7 @@ fn specs_that_are_held_one_after_the_other_are_one_outage() {
     let mut world = web("w1", TaskState::Ready);
     pass(&mut world, 90);
     (world.services[0].meta.updated_at, world.tasks[0].meta.created_at) = (world.now, world.now);
-    world.services[0].release = Some(Release::default());
+    world.services[0].clearance = Some(Clearance::default());
     assert_eq!(problems(&world).len(), 1);
 }
 

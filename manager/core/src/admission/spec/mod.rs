@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use skep_cluster::ControlError;
 use skep_proto::labels::{DEPENDS_ON_LABEL, SCHEDULE_LABEL};
 use skep_proto::model::constraint;
-use skep_proto::model::release::MAX_STEPS;
+use skep_proto::model::pre_deploy::MAX_STEPS;
 use skep_proto::model::schedule::Concurrency;
 use skep_proto::model::service::EndpointMode;
 use skep_proto::model::{ServiceMode, ServiceSpec};

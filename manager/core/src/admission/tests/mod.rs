@@ -13,7 +13,7 @@ use skep_proto::model::{ServiceId, ServiceMode, ServiceSpec};
 
 use super::refusal::to_control_error;
 use super::services;
-use crate::orchestrator::release::Cause;
+use crate::orchestrator::clearance::Cause;
 use crate::store::{Group, Outcome};
 use crate::world::World;
 

@@ -77,7 +77,7 @@ fn crash(world: &mut World, id: ServiceId, restarts: u32, seconds: u64) {
     let last_run = Some(ContainerRun { exit_code: 1, is_out_of_memory: false, started_at: at, finished_at: at });
     let containers = vec![PodContainerStatus { restarts, last_run, ..PodContainerStatus::default() }];
     let reason = Reason::Exited { exit_code: 1, is_out_of_memory: false, detail: String::new() };
-    report(world, id, PodStatus { phase: PodPhase::BackingOff, containers }, Some(reason));
+    report(world, id, PodStatus { phase: TaskPhase::BackingOff, containers }, Some(reason));
 }
 
 fn is_rolled_back(world: &World, id: ServiceId) -> bool {
@@ -97,7 +97,7 @@ fn a_release_sees_a_crash_loop_and_its_end_within_one_task() {
     assert_eq!(seen(&world), (0, false));
     crash(&mut world, id, 7, 13);
     assert_eq!(seen(&world), (0, true));
-    report(&mut world, id, PodPhase::Ready.into(), None);
+    report(&mut world, id, TaskPhase::Ready.into(), None);
     assert_eq!(seen(&world), (1, false));
     assert_eq!((world.tasks(id).len(), newest(&world, id).status.reason), (1, None));
 }
@@ -133,7 +133,7 @@ fn a_late_or_unhealthy_start_rolls_an_update_back_unless_it_has_data() {
     for reason in [unhealthy, Reason::NotListening { port: 80, seconds: 180, has_ended: false }] {
         for (mount, has_data) in [(data(false), true), (data(true), false), (clock.clone(), false)] {
             let (mut world, id) = releasing(mount, |_| {});
-            report(&mut world, id, PodPhase::Unready.into(), Some(reason.clone()));
+            report(&mut world, id, TaskPhase::Unready.into(), Some(reason.clone()));
             let rollout = rollout::of(&world.view(), &world.service(id).unwrap(), world.view().now());
             assert_eq!((!is_rolled_back(&world, id), rollout.may_be_converting), (has_data, has_data), "{reason}");
             assert_eq!(rollout.looping_at, None);
@@ -161,7 +161,7 @@ fn a_short_dependency_waits_for_the_start_and_not_for_health() {
         let db = add(&mut world, "db", |_| {});
         let app = add(&mut world, "app", |spec| depend(spec, &format!("db:{condition}")));
         assert_eq!(newest(&world, app).desired, TaskState::Ready);
-        report(&mut world, db, PodPhase::Unready.into(), None);
+        report(&mut world, db, TaskPhase::Unready.into(), None);
         assert_eq!(newest(&world, app).desired, desired);
     }
 }
@@ -178,7 +178,7 @@ fn the_owner_of_a_shared_network_stops_first_and_counts_the_data_of_those_in_it(
     release(&mut world, vpn);
     assert_eq!(newest(&world, vpn).desired, TaskState::Ready);
     let late = Reason::NotListening { port: 80, seconds: 180, has_ended: false };
-    report(&mut world, vpn, PodPhase::Unready.into(), Some(late));
+    report(&mut world, vpn, TaskPhase::Unready.into(), Some(late));
     assert!(!is_rolled_back(&world, vpn));
 }
 
@@ -186,7 +186,7 @@ fn the_owner_of_a_shared_network_stops_first_and_counts_the_data_of_those_in_it(
 fn a_stopped_task_stays_on_its_lost_node_until_the_next_release() {
     let mut world = cluster();
     let id = add(&mut world, "web", |_| {});
-    report(&mut world, id, PodPhase::Stopped.into(), None);
+    report(&mut world, id, TaskPhase::Stopped.into(), None);
     let stopped = newest(&world, id);
     world.update_node(stopped.node.unwrap(), |node| node.state = NodeState::Down);
     world.settle();
@@ -203,7 +203,7 @@ fn a_task_with_data_that_is_starting_outlives_the_silence_of_its_node() {
         spec.task.containers[0].mounts.push(data(false));
         spec.task.placement.constraints.push("node.hostname==m1".into());
     });
-    report(&mut world, id, PodPhase::Unready.into(), None);
+    report(&mut world, id, TaskPhase::Unready.into(), None);
     let converting = newest(&world, id);
     for state in [NodeState::Down, NodeState::Ready] {
         world.update_node(converting.node.unwrap(), |node| node.state = state);

@@ -8,7 +8,7 @@ use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::order::{Members, Order, PAUSED, Pace};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder, UpdateState};
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{Availability, NodeState, ServiceId, ServiceMode, ServiceSpec, Task, TaskState, TaskStatus};
 
 use crate::orchestrator::revision;
@@ -103,7 +103,7 @@ impl Workload {
     }
 
     fn report(&self, task: &Task, is_ready: bool) -> Change {
-        let pod = Some(if is_ready { PodPhase::Ready } else { PodPhase::Unready }.into());
+        let pod = Some(if is_ready { TaskPhase::Ready } else { TaskPhase::Unready }.into());
         let reached = if is_ready || task.status.state == TaskState::Running || !task.spec.restarts_in_place {
             TaskState::Running
         } else {

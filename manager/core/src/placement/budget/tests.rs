@@ -3,7 +3,7 @@
 use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
-use skep_proto::model::status::PodPhase;
+use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{Availability, NodeId, ServiceId, ServiceSpec, Task, TaskState, TaskStatus};
 
 use crate::orchestrator::irreplaceable::why_kept;
@@ -41,7 +41,7 @@ fn all(world: &World, ids: [ServiceId; 2]) -> Vec<Task> {
 }
 
 fn make_unready(world: &mut World, task: &Task) {
-    let (state, pod) = (world.view(), Some(PodPhase::Unready.into()));
+    let (state, pod) = (world.view(), Some(TaskPhase::Unready.into()));
     let status = TaskStatus { pod, ..TaskStatus::new(TaskState::Running, world.now) };
     world.apply(state.report_status(state.reference(task.id).unwrap(), &status).unwrap());
 }

@@ -1,6 +1,6 @@
 use skep_proto::model::feature::Feature;
 use skep_proto::model::node::ManagerMembership;
-use skep_proto::model::status::{Filter, FilterCount, PodContainerState, PodContainerStatus, PodPhase, Rejections};
+use skep_proto::model::status::{Filter, FilterCount, PodContainerState, PodContainerStatus, Rejections, TaskPhase};
 use skep_proto::model::{ServiceId, ServiceMode};
 
 use super::*;
@@ -36,7 +36,7 @@ fn report(world: &mut World, id: ServiceId, status: &TaskStatus) -> Option<Chang
     Some(change)
 }
 
-fn running(phase: PodPhase, started_at: u64) -> TaskStatus {
+fn running(phase: TaskPhase, started_at: u64) -> TaskStatus {
     let state = Some(PodContainerState::Running { started_at: Timestamp(started_at) });
     let pod = PodStatus { phase, containers: vec![PodContainerStatus { state, ..Default::default() }] };
     TaskStatus { pod: Some(pod), ..TaskStatus::new(TaskState::Running, Timestamp(1)) }
@@ -53,13 +53,13 @@ fn beside_an_earlier_manager_only_sentences_are_proposed_and_readers_get_codes()
     let (mut world, id) = world(Feature::StatusCodes.version() - 1);
     assert!(world.view().explanations().map(|(.., why)| why.code.is_empty()).eq([true]));
     let reason = Some(Reason::BindSourceMissing { path: "/srv/images".into() });
-    let status = TaskStatus { reason: reason.clone(), ..running(PodPhase::Unready, 5) };
+    let status = TaskStatus { reason: reason.clone(), ..running(TaskPhase::Unready, 5) };
     let change = report(&mut world, id, &status);
     assert!(matches!(&change, Some(Change::Report { message, .. }) if message == "not ready"), "{change:?}");
     let stored = placed(&world, id).status;
-    assert_eq!((stored.reason, stored.pod), (reason, Some(PodPhase::Unready.into())));
-    assert_eq!(report(&mut world, id, &running(PodPhase::Unready, 6)), None);
-    report(&mut world, id, &running(PodPhase::Ready, 6));
+    assert_eq!((stored.reason, stored.pod), (reason, Some(TaskPhase::Unready.into())));
+    assert_eq!(report(&mut world, id, &running(TaskPhase::Unready, 6)), None);
+    report(&mut world, id, &running(TaskPhase::Ready, 6));
     assert!(is_ready(&world, id));
 }
 
@@ -67,11 +67,11 @@ fn beside_an_earlier_manager_only_sentences_are_proposed_and_readers_get_codes()
 fn codes_are_stored_and_are_in_snapshots() {
     let (mut world, id) = world(Feature::StatusCodes.version());
     let reason = Reason::ImageUnavailable { image: "web:2".into(), detail: "the line is busy".into() };
-    let status = TaskStatus { reason: Some(reason), ..running(PodPhase::Unready, 5) };
+    let status = TaskStatus { reason: Some(reason), ..running(TaskPhase::Unready, 5) };
     assert!(report(&mut world, id, &status).is_some());
     assert_eq!(report(&mut world, id, &status), None);
     // Its sentence is the same.
-    let later = running(PodPhase::Unready, 6);
+    let later = running(TaskPhase::Unready, 6);
     report(&mut world, id, &later);
     let restored = snapshot::read(&mut &world.snapshot()[..]).unwrap();
     restored.check().unwrap();
@@ -92,7 +92,7 @@ fn a_pod_whose_status_is_absent_or_unreadable_is_not_ready() {
         let status = TaskStatus { message: message.into(), ..TaskStatus::new(TaskState::Running, Timestamp(1)) };
         report(&mut world, id, &status);
         assert!(!is_ready(&world, id), "{message:?}");
-        report(&mut world, id, &running(PodPhase::Ready, 5));
+        report(&mut world, id, &running(TaskPhase::Ready, 5));
         assert!(is_ready(&world, id));
     }
 }

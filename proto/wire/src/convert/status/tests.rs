@@ -19,7 +19,7 @@ fn the_sentences_of_an_earlier_node_become_codes() {
     assert_eq!(rejected.reason, Some(Reason::BindSourceMissing { path: "/srv/images".into() }));
     assert_eq!((rejected.description().as_ref(), rejected.pod.as_ref()), ("preparing", None));
     let running = read(without_codes(TaskState::Running, "not ready", ""));
-    assert_eq!((running.reason, running.pod), (None, Some(PodPhase::Unready.into())));
+    assert_eq!((running.reason, running.pod), (None, Some(TaskPhase::Unready.into())));
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn an_earlier_manager_gets_the_sentences() {
     let status = TaskStatus {
         message: "started".into(),
         reason: Some(Reason::BindSourceMissing { path: "/srv/images".into() }),
-        pod: Some(PodStatus { phase: PodPhase::Unready, containers: vec![restarted] }),
+        pod: Some(PodStatus { phase: TaskPhase::Unready, containers: vec![restarted] }),
         ..TaskStatus::new(TaskState::Running, Timestamp(0))
     };
     let sent = wire::TaskStatus { reason: None, pod: None, ..(&status).into() };

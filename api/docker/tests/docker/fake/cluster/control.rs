@@ -146,7 +146,7 @@ impl ControlPlane for World {
                     runs: None,
                     canary: None,
                     decision: None,
-                    release: None,
+                    clearance: None,
                 },
             );
             id

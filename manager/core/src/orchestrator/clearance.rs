@@ -7,7 +7,7 @@
 //! | cleared | as usual; a start waits only a short time for dependencies |
 //!
 //! A dependency or a step that fails is a failure of the update. A step runs in a task of the first slot, with a spec
-//! version of its own ([`release::step_version`]), so it is placed with the volumes of that slot.
+//! version of its own ([`pre_deploy::step_version`]), so it is placed with the volumes of that slot.
 
 #[cfg(test)]
 mod tests;
@@ -15,7 +15,7 @@ mod tests;
 use std::time::Duration;
 
 use skep_proto::model::feature::Feature;
-use skep_proto::model::release::{self, PreDeployRun, Release};
+use skep_proto::model::pre_deploy::{self, Clearance, PreDeployRun};
 use skep_proto::model::same_tasks::same_tasks;
 use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
@@ -33,33 +33,35 @@ const LOST_FOR: Duration = Duration::from_secs(60);
 pub enum Cause {
     Change,
     Rollback {
-        /// See [`Release::has_completed`].
+        /// See [`Clearance::has_completed`].
         has_completed: bool,
     },
 }
 
 /// The record of a service that gets `spec`. `old` is `None` for a new one.
-pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: &State) -> Option<Release> {
+pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: &State) -> Option<Clearance> {
     let is_needed = |spec: &ServiceSpec| has_dependencies(spec) || !spec.task.pre_deploy.is_empty();
     if !state.supports(Feature::Compose) {
         return None;
     }
     if let Cause::Rollback { has_completed } = cause {
-        return Some(Release { has_completed, ..Release::CLEARED });
+        return Some(Clearance { has_completed, ..Clearance::CLEARED });
     }
     let pre_deploy = (!spec.task.pre_deploy.is_empty()).then(PreDeployRun::default);
-    let fresh = is_needed(spec).then_some(Release { pre_deploy, ..Release::default() });
+    let fresh = is_needed(spec).then_some(Clearance { pre_deploy, ..Clearance::default() });
     let Some(old) = old else { return fresh };
     if old.spec.task == spec.task && (!spec.mode.is_job() || same_tasks(&old.spec, spec)) {
-        return old.release;
+        return old.clearance;
     }
     let is_restart = TaskSpec { force_update: old.spec.task.force_update, ..spec.task.clone() } == old.spec.task;
     let has_failed = run_of(old).is_some_and(|run| run.has_failed);
     match is_held(state, old) {
-        true if is_restart && !has_failed => old.release,
+        true if is_restart && !has_failed => old.clearance,
         // The files are as they were before the change that is held.
-        true if old.previous.as_ref().is_some_and(|previous| previous.spec.task == spec.task) => Some(Release::CLEARED),
-        false if is_restart => is_needed(spec).then_some(Release::CLEARED),
+        true if old.previous.as_ref().is_some_and(|previous| previous.spec.task == spec.task) => {
+            Some(Clearance::CLEARED)
+        }
+        false if is_restart => is_needed(spec).then_some(Clearance::CLEARED),
         true | false => fresh,
     }
 }
@@ -74,12 +76,12 @@ fn has_dependencies(spec: &ServiceSpec) -> bool {
 }
 
 fn run_of(service: &Service) -> Option<PreDeployRun> {
-    service.release?.pre_deploy
+    service.clearance?.pre_deploy
 }
 
 /// Services of earlier releases have no record, but their tasks show it.
 fn is_cleared(state: &State, service: &Service) -> bool {
-    if !has_dependencies(&service.spec) || service.release.is_some_and(|release| release.is_cleared) {
+    if !has_dependencies(&service.spec) || service.clearance.is_some_and(|own| own.is_cleared) {
         return true;
     }
     let has_run = |row: &TaskRow| matches!(row.state, TaskState::Running | TaskState::Complete | TaskState::Failed);
@@ -91,12 +93,12 @@ fn is_cleared(state: &State, service: &Service) -> bool {
 pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan {
     let Input { state, service, .. } = *input;
     let mut plan = Plan::default();
-    let is_recorded = service.release.is_some_and(|release| release.is_cleared);
+    let is_recorded = service.clearance.is_some_and(|own| own.is_cleared);
     if !is_held && !is_recorded && has_dependencies(&service.spec) && state.supports(Feature::Compose) {
         plan.groups.push(Group::of(Change::update(&cleared(service))));
     }
     let has_others = stop_other_steps(input, &mut plan);
-    if !is_held || service.spec.mode.is_job() || service.release.is_none() {
+    if !is_held || service.spec.mode.is_job() || service.clearance.is_none() {
         return plan;
     }
     let run = run_of(service);
@@ -124,8 +126,8 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
 
 /// Without the status of the wait. The update begins when the orchestrator finds outdated tasks.
 fn cleared(service: &Service) -> Service {
-    let update_status = service.update_status.clone().filter(|_| service.release.is_none());
-    Service { release: Some(Release::CLEARED), update_status, ..service.clone() }
+    let update_status = service.update_status.clone().filter(|_| service.clearance.is_none());
+    Service { clearance: Some(Clearance::CLEARED), update_status, ..service.clone() }
 }
 
 /// Stops the steps that have ended or that another spec has overtaken before their start. One that runs is left to end.
@@ -156,7 +158,7 @@ fn start_step(input: &Input<'_>, run: PreDeployRun, env: &mut Env<'_>) -> Option
             Creation::in_slot(1, Start::Now, Vec::new())
         }
     };
-    let creation = input.create_of(release::step_version(service.spec_version, run.step), creation, env);
+    let creation = input.create_of(pre_deploy::step_version(service.spec_version, run.step), creation, env);
     let Change::CreateTask { id, .. } = creation else { return None };
     let mut changed = with_run(service, PreDeployRun { task: Some(id), ..run });
     let message = format!("pre-deploy step {} of {} in progress", run.step + 1, service.spec.task.pre_deploy.len());
@@ -192,7 +194,7 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
 }
 
 fn with_run(service: &Service, run: PreDeployRun) -> Service {
-    Service { release: Some(Release { pre_deploy: Some(run), ..Release::default() }), ..service.clone() }
+    Service { clearance: Some(Clearance { pre_deploy: Some(run), ..Clearance::default() }), ..service.clone() }
 }
 
 /// No task was replaced, so there is nothing that `continue` could continue with.

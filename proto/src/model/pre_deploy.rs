@@ -2,16 +2,14 @@
 //! run. Until then the release before it keeps running, and is restarted.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::container::Healthcheck;
 use super::task::{NetworkAttachmentSpec, RestartCondition, RestartPolicy};
-use super::{Dialect, Labels, ServiceSpec, TaskId, TaskSpec};
-use crate::labels::{PRE_DEPLOY_LABEL, START_TIMEOUT_LABEL};
+use super::{Labels, ServiceSpec, TaskId, TaskSpec};
+use crate::labels::PRE_DEPLOY_LABEL;
 use crate::reference::Reference;
-use crate::settings::{self, Value};
 
 /// Pre-deploy steps of one service at most.
 pub const MAX_STEPS: usize = 16;
@@ -43,7 +41,7 @@ pub struct PreDeployStep {
 
 /// How far the spec in force has come. Stored since cluster version 11.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Release {
+pub struct Clearance {
     /// Its tasks may start: its dependencies have held once and its steps are done, or a rollback has restored it.
     pub is_cleared: bool,
     /// `None` unless steps are left.
@@ -61,40 +59,8 @@ pub struct PreDeployRun {
     pub has_failed: bool,
 }
 
-/// The ports that a task without a health check must accept connections on before it counts as running.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AwaitedPorts {
-    pub ports: Vec<u16>,
-    /// From its start.
-    pub timeout: Duration,
-    /// Those among them that a healthy task must accept connections on too: its check may only look at loopback.
-    pub published: Vec<u16>,
-}
-
-impl Release {
+impl Clearance {
     pub const CLEARED: Self = Self { is_cleared: true, pre_deploy: None, has_completed: false };
-}
-
-impl AwaitedPorts {
-    /// Those of its routes, and during an update those that accepted before. Pods are ready as Kubernetes defines it.
-    pub fn of(spec: &ServiceSpec, is_updating: bool) -> Option<Self> {
-        let published = match &spec.update {
-            Some(update) if is_updating => update.awaited_ports.clone(),
-            Some(_) | None => Vec::new(),
-        };
-        let labels = &spec.annotations.labels;
-        if (!spec.has_routes() && published.is_empty()) || spec.dialect() == Dialect::Kubernetes || spec.mode.is_job() {
-            return None;
-        }
-        let Ok(Some(Value::Duration(timeout))) = settings::read(labels, START_TIMEOUT_LABEL) else { return None };
-        let forwarded = spec.forwarded_routes();
-        let ports = BTreeSet::from_iter(forwarded.map(|route| route.port).chain(published.iter().copied()));
-        (!ports.is_empty() && !timeout.is_zero()).then(|| Self {
-            ports: ports.into_iter().collect(),
-            timeout,
-            published,
-        })
-    }
 }
 
 /// The spec version of the task of a step. It is a task of the service, and differs from the others in its spec alone.
@@ -166,13 +132,12 @@ impl TaskSpec {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
-    use crate::labels::OBJECT_LABEL;
     use crate::model::container::RegistryAuth;
     use crate::model::{Annotations, ContainerSpec, ServiceMode};
 
-    fn service(labels: &[(&str, &str)]) -> ServiceSpec {
+    pub fn service(labels: &[(&str, &str)]) -> ServiceSpec {
         let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let container = ContainerSpec {
             image: "registry.example.com/web:2".into(),
@@ -195,20 +160,6 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_awaited_on_each_port_that_a_route_forwards_to() {
-        let awaited = |labels: &[(&str, &str)]| {
-            AwaitedPorts::of(&service(labels), false).map(|awaited| (awaited.ports, awaited.timeout.as_secs()))
-        };
-        let route = ("skep.route", "a.test -> 3000, b.test -> 3000, c.test -> 81");
-        assert_eq!(awaited(&[route]), Some((vec![81, 3000], 180)));
-        assert_eq!(awaited(&[route, ("skep.start-timeout", "10m")]), Some((vec![81, 3000], 600)));
-        assert_eq!(awaited(&[route, ("skep.start-timeout", "0s")]), None);
-        assert_eq!(awaited(&[route, ("skep.route.redirect-to", "https://d.test")]), None);
-        assert_eq!(awaited(&[route, (OBJECT_LABEL, "Deployment shop/web")]), None);
-        assert_eq!(awaited(&[]), None);
-    }
-
-    #[test]
     fn a_step_has_the_settings_of_its_service_and_no_route() {
         let service = service(&[("skep.route", "a.test")]);
         let step = PreDeployStep { args: vec!["migrate".into()], env: vec!["A=3".into()], ..PreDeployStep::default() };
@@ -220,7 +171,7 @@ mod tests {
             healthcheck: Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() }),
             ..service.task.containers[0].clone()
         };
-        assert_eq!((AwaitedPorts::of(&spec, false), spec.task.containers), (None, vec![expected]));
+        assert_eq!((spec.has_routes(), spec.task.containers), (false, vec![expected]));
         let other = PreDeployStep { image: "busybox".into(), ..step }.spec(&service).task.containers.remove(0);
         assert_eq!((other.image.as_str(), other.command, other.registry_auth), ("busybox", Vec::new(), None));
     }

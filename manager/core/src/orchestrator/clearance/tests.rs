@@ -1,6 +1,6 @@
 use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::DEPENDS_ON_LABEL;
-use skep_proto::model::release::PreDeployStep;
+use skep_proto::model::pre_deploy::PreDeployStep;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{ServiceId, Task};
@@ -61,7 +61,7 @@ fn running(world: &World, id: ServiceId) -> Vec<String> {
 }
 
 fn is_step(task: &Task) -> bool {
-    release::is_step(task.spec_version)
+    pre_deploy::is_step(task.spec_version)
 }
 
 fn end(world: &mut World, id: ServiceId, is_it: fn(&Task) -> bool, state: TaskState) {
