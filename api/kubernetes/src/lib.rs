@@ -14,8 +14,6 @@ mod autoscale_v1;
 mod collector;
 mod custom;
 mod discovery;
-#[cfg(test)]
-mod fake;
 pub mod fuzz;
 mod kinds;
 mod list;
@@ -35,6 +33,8 @@ mod selector;
 mod serve;
 mod stream;
 mod table;
+#[cfg(test)]
+mod testing;
 mod token;
 mod types;
 mod view;

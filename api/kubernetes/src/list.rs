@@ -106,14 +106,14 @@ impl List {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Fake;
     use crate::kinds::known;
+    use crate::testing::Cluster;
 
     #[test]
     fn the_parts_of_a_list_are_the_whole() {
-        let mut fake = Fake::default();
+        let mut cluster = Cluster::default();
         for name in ["a", "b", "c", "d", "e"] {
-            fake.put(
+            cluster.put(
                 json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": []}}),
             );
         }
@@ -127,7 +127,7 @@ mod tests {
                 limit: 2,
                 form: Form { table: None, is_metadata: false, role: skep_proto::model::role::Role::Admin },
             };
-            let part: Value = serde_json::from_str(&list.show(&fake.world(), &parts, Timestamp(0))).unwrap();
+            let part: Value = serde_json::from_str(&list.show(&cluster.world(), &parts, Timestamp(0))).unwrap();
             found.extend(part["items"].as_array().unwrap().iter().map(key));
             let Some(place) = part["metadata"]["continue"].as_str() else { break };
             let (namespace, name) = place.split_once('/').unwrap().1.split_once('/').unwrap();

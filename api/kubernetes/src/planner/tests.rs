@@ -7,8 +7,8 @@ use skep_proto::model::ServiceMode;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::task::Platform;
 
-use crate::fake::Fake;
 use crate::kinds::known;
+use crate::testing::Cluster;
 use crate::view::origin::Origin;
 use crate::view::revision::TEMPLATE_LABEL;
 use crate::view::workload::DOCKER;
@@ -38,8 +38,8 @@ fn secret(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": {"KEY": value}})
 }
 
-fn replicas(fake: &Fake, name: &str) -> u64 {
-    match fake.service(name).expect("the service exists").spec.mode {
+fn replicas(cluster: &Cluster, name: &str) -> u64 {
+    match cluster.service(name).expect("the service exists").spec.mode {
         ServiceMode::Replicated { replicas } => replicas,
         _ => 0,
     }
@@ -47,14 +47,14 @@ fn replicas(fake: &Fake, name: &str) -> u64 {
 
 #[test]
 fn a_deployment_becomes_a_service_and_goes_with_it() {
-    let mut fake = Fake::default();
-    fake.put(deployment("web", 3, "x:1", None));
-    assert!(fake.settle() > 0);
-    assert_eq!((replicas(&fake, "shop_web"), fake.settle()), (3, 0), "a settled cluster plans nothing");
-    fake.remove("Deployment", "web");
-    fake.settle();
-    assert!(fake.service("shop_web").is_none());
-    let world = fake.world();
+    let mut cluster = Cluster::with_earlier_node();
+    cluster.put(deployment("web", 3, "x:1", None));
+    assert!(cluster.settle() > 0);
+    assert_eq!((replicas(&cluster, "shop_web"), cluster.settle()), (3, 0), "a settled cluster plans nothing");
+    cluster.remove("Deployment", "web");
+    cluster.settle();
+    assert!(cluster.service("shop_web").is_none());
+    let world = cluster.world();
     assert_eq!((world.0.networks().len(), world.0.documents("").len()), (0, 0), "nothing is left");
 }
 
@@ -64,22 +64,26 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     use skep_proto::model::secret::SecretData;
     use skep_proto::model::{Annotations, ConfigSpec, Document, NetworkSpec, SecretSpec};
 
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::default();
     for stack in ["shop", "other"] {
         let labels = [(skep_manifest::stack::STACK_LABEL.to_owned(), stack.to_owned())].into();
         let named = Annotations { name: stack.to_owned(), labels };
-        let (data, templating) = (SecretData::default(), None);
-        fake.apply(Step::CreateSecret(SecretSpec { annotations: named.clone(), data, driver: None, templating }));
-        fake.apply(Step::CreateConfig(ConfigSpec { annotations: named.clone(), data: "x".into(), templating: None }));
-        fake.apply(Step::CreateNetwork(NetworkSpec { annotations: named, ..NetworkSpec::default() }));
+        let (data, templating) = (SecretData("x".into()), None);
+        cluster.apply(Step::CreateSecret(SecretSpec { annotations: named.clone(), data, driver: None, templating }));
+        cluster.apply(Step::CreateConfig(ConfigSpec {
+            annotations: named.clone(),
+            data: "x".into(),
+            templating: None,
+        }));
+        cluster.apply(Step::CreateNetwork(NetworkSpec { annotations: named, ..NetworkSpec::default() }));
     }
-    assert_eq!(fake.settle(), 0, "they stay while the namespace does");
+    assert_eq!(cluster.settle(), 0, "they stay while the namespace does");
     let record =
         json!({"kind": "Namespace", "metadata": {"name": "shop", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
     let path = Document::path("namespaces", "", "shop");
-    fake.apply(Step::Put(Draft::new(None, path, SecretData(record.to_string().into()))));
-    fake.settle();
-    let state = fake.world().0;
+    cluster.apply(Step::Put(Draft::new(None, path, SecretData(record.to_string().into()))));
+    cluster.settle();
+    let state = cluster.world().0;
     let mut left: Vec<String> = state.secrets().iter().map(|found| found.spec.annotations.name.clone()).collect();
     left.extend(state.configs().iter().map(|found| found.spec.annotations.name.clone()));
     left.extend(state.networks().iter().map(|found| found.spec.annotations.name.clone()));
@@ -89,183 +93,183 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
 
 #[test]
 fn workloads_of_different_kinds_share_a_name() {
-    let mut fake = Fake::default();
-    let service = |fake: &Fake, kind: &str| {
-        let world = fake.world();
+    let mut cluster = Cluster::default();
+    let service = |cluster: &Cluster, kind: &str| {
+        let world = cluster.world();
         let service = world.service_of(&*world.document(known(kind), "shop", "web")?)?;
         Some(service.spec.annotations.name.clone())
     };
-    let all = |fake: &Fake| ["Deployment", "StatefulSet", "Job"].map(|kind| service(fake, kind));
+    let all = |cluster: &Cluster| ["Deployment", "StatefulSet", "Job"].map(|kind| service(cluster, kind));
     let name = |name: &str| Some(name.to_owned());
-    fake.put(workload("StatefulSet", "web"));
-    fake.put(workload("Deployment", "web"));
-    fake.settle();
-    fake.put(workload("Job", "web"));
-    fake.settle();
-    assert_eq!(all(&fake), [name("shop_web_deployment"), name("shop_web"), name("shop_web_job")]);
-    fake.remove("StatefulSet", "web");
-    fake.settle();
-    assert_eq!(all(&fake), [name("shop_web_deployment"), None, name("shop_web_job")], "services keep their names");
-    fake.put(workload("StatefulSet", "web"));
-    fake.settle();
-    assert_eq!(all(&fake), [name("shop_web_deployment"), name("shop_web"), name("shop_web_job")]);
+    cluster.put(workload("StatefulSet", "web"));
+    cluster.put(workload("Deployment", "web"));
+    cluster.settle();
+    cluster.put(workload("Job", "web"));
+    cluster.settle();
+    assert_eq!(all(&cluster), [name("shop_web_deployment"), name("shop_web"), name("shop_web_job")]);
+    cluster.remove("StatefulSet", "web");
+    cluster.settle();
+    assert_eq!(all(&cluster), [name("shop_web_deployment"), None, name("shop_web_job")], "services keep their names");
+    cluster.put(workload("StatefulSet", "web"));
+    cluster.settle();
+    assert_eq!(all(&cluster), [name("shop_web_deployment"), name("shop_web"), name("shop_web_job")]);
 }
 
 #[test]
 fn two_services_of_docker_with_one_name_are_one_service_of_kubernetes() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::default();
     for kind in ["Job", "Deployment"] {
-        fake.put(workload(kind, "web"));
-        fake.settle();
+        cluster.put(workload(kind, "web"));
+        cluster.settle();
         let service = if kind == "Job" { "shop_web" } else { "shop_web_deployment" };
-        fake.update(service, |spec| {
+        cluster.update(service, |spec| {
             spec.annotations.labels.retain(|key, _| key != DOCUMENT_LABEL && key != TEMPLATE_LABEL)
         });
     }
-    fake.remove("Job", "web");
-    fake.remove("Deployment", "web");
-    let services = fake.world().services(None);
+    cluster.remove("Job", "web");
+    cluster.remove("Deployment", "web");
+    let services = cluster.world().services(None);
     let docker: Vec<_> = services.iter().map(|service| &service["metadata"]["annotations"][DOCKER]).collect();
     assert_eq!(docker, ["shop_web_deployment"]);
 }
 
 #[test]
 fn a_restarted_pod_keeps_its_name_and_says_how_its_containers_ended() {
-    let mut fake = Fake::default();
-    fake.put(deployment("web", 2, "x:1", None));
-    fake.settle();
-    fake.start("shop_web");
-    let pods = |fake: &Fake, fields: &[&str]| -> Vec<Vec<Value>> {
+    let mut cluster = Cluster::default();
+    cluster.put(deployment("web", 2, "x:1", None));
+    cluster.settle();
+    let pods = |cluster: &Cluster, fields: &[&str]| -> Vec<Vec<Value>> {
         let of = |pod: &Value| fields.iter().map(|field| pod.pointer(field).cloned().unwrap_or_default()).collect();
-        fake.world().pods(Some("shop")).iter().map(of).collect()
+        cluster.world().pods(Some("shop")).iter().map(of).collect()
     };
     let identity = ["/metadata/name", "/metadata/uid", "/metadata/creationTimestamp"];
-    let before = pods(&fake, &identity);
-    fake.crash("shop_web");
-    assert_eq!((pods(&fake, &identity), before.len()), (before, 2));
+    let before = pods(&cluster, &identity);
+    cluster.crash("shop_web");
+    assert_eq!((pods(&cluster, &identity), before.len()), (before, 2));
     let container = "/status/containerStatuses/0";
     let fields = ["state/waiting/reason", "restartCount", "lastState/terminated/exitCode"];
     let fields = fields.map(|field| format!("{container}/{field}"));
-    let shown = pods(&fake, &["/status/phase", &fields[0], &fields[1], &fields[2]]);
-    assert_eq!(shown, vec![vec![json!("Running"), json!("CrashLoopBackOff"), json!(1), json!(3)]; 2]);
-    let name = fake.world().pods(None)[0]["metadata"]["name"].as_str().unwrap().to_owned();
-    assert!(fake.world().pod("shop", &name).is_some(), "{name} is found");
+    let shown = pods(&cluster, &["/status/phase", &fields[0], &fields[1], &fields[2]]);
+    assert_eq!(shown, vec![vec![json!("Running"), json!("CrashLoopBackOff"), json!(1), json!(1)]; 2]);
+    let name = cluster.world().pods(None)[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    assert!(cluster.world().pod("shop", &name).is_some(), "{name} is found");
 }
 
 /// `kubectl rollout status` ends when as many pods are updated and ready as there are replicas.
 #[test]
 fn a_member_whose_replacement_is_prepared_is_one_pod_that_is_not_ready() {
-    let (mut fake, mut set) = (Fake::default(), workload("StatefulSet", "store"));
-    fake.put(set.clone());
-    fake.settle();
-    let name = fake.world().0.services()[0].spec.annotations.name.clone();
-    fake.start(&name);
+    let (mut cluster, mut set) = (Cluster::default(), workload("StatefulSet", "store"));
+    cluster.put(set.clone());
+    cluster.settle();
+    cluster.core.agents_run = false;
+    cluster.core.paused = vec!["orchestrator"];
     set["spec"]["template"]["spec"]["containers"][0]["image"] = "x:2".into();
-    fake.put(set);
-    fake.settle();
-    let counts = |fake: &Fake| {
-        let set = fake.world().workload(crate::kinds::known("StatefulSet"), "shop", "store").unwrap();
+    cluster.put(set);
+    cluster.settle();
+    let counts = |cluster: &Cluster| {
+        let set = cluster.world().workload(crate::kinds::known("StatefulSet"), "shop", "store").unwrap();
         ["replicas", "updatedReplicas", "readyReplicas"].map(|field| set["status"][field].as_u64().unwrap())
     };
-    assert_eq!(counts(&fake), [1, 0, 1]);
-    fake.prepare(&name, 1);
-    assert_eq!(counts(&fake), [1, 1, 0]);
+    assert_eq!(counts(&cluster), [1, 0, 1]);
+    cluster.core.paused.clear();
+    cluster.core.settle();
+    assert_eq!(counts(&cluster), [1, 1, 0]);
 }
 
 #[test]
 fn objects_may_come_in_any_order() {
-    let mut fake = Fake::default();
-    fake.put(deployment("web", 1, "x:1", Some("later")));
-    fake.settle();
-    assert!(fake.service("shop_web").is_none(), "it waits for the Secret");
-    let events = fake.world().events(Some("shop"));
+    let mut cluster = Cluster::with_earlier_node();
+    cluster.put(deployment("web", 1, "x:1", Some("later")));
+    cluster.settle();
+    assert!(cluster.service("shop_web").is_none(), "it waits for the Secret");
+    let events = cluster.world().events(Some("shop"));
     assert!(events[0]["message"].as_str().unwrap().contains("there is no Secret \"later\""), "{events:?}");
-    fake.put(secret("later", "1"));
-    fake.settle();
-    let service = fake.service("shop_web").expect("it has all now");
+    cluster.put(secret("later", "1"));
+    cluster.settle();
+    let service = cluster.service("shop_web").expect("it has all now");
     assert_eq!(service.spec.task.containers[0].env, ["KEY=1"]);
-    assert!(fake.world().events(Some("shop")).iter().all(|event| event["type"] == "Normal"));
+    assert!(cluster.world().events(Some("shop")).iter().all(|event| event["type"] == "Normal"));
 }
 
 #[test]
 fn what_docker_changed_stays_until_the_manifest_changes() {
-    let mut fake = Fake::default();
-    fake.put(deployment("web", 1, "x:1", Some("s")));
-    fake.put(secret("s", "1"));
-    fake.settle();
-    fake.update("shop_web", |spec| spec.mode = ServiceMode::Replicated { replicas: 5 });
-    assert_eq!((fake.settle(), replicas(&fake, "shop_web")), (0, 5));
-    let shown = fake.world().get(known("Deployment"), "shop", "web").unwrap();
+    let mut cluster = Cluster::default();
+    cluster.put(deployment("web", 1, "x:1", Some("s")));
+    cluster.put(secret("s", "1"));
+    cluster.settle();
+    cluster.update("shop_web", |spec| spec.mode = ServiceMode::Replicated { replicas: 5 });
+    assert_eq!((cluster.settle(), replicas(&cluster, "shop_web")), (0, 5));
+    let shown = cluster.world().get(known("Deployment"), "shop", "web").unwrap();
     assert_eq!(shown["spec"]["replicas"], 5);
-    fake.put(secret("s", "2"));
-    fake.settle();
-    assert_eq!(replicas(&fake, "shop_web"), 5, "a change of something else leaves it alone");
-    fake.put(deployment("web", 2, "x:1", Some("s")));
-    fake.settle();
-    assert_eq!(replicas(&fake, "shop_web"), 2);
+    cluster.put(secret("s", "2"));
+    cluster.settle();
+    assert_eq!(replicas(&cluster, "shop_web"), 5, "a change of something else leaves it alone");
+    cluster.put(deployment("web", 2, "x:1", Some("s")));
+    cluster.settle();
+    assert_eq!(replicas(&cluster, "shop_web"), 2);
 }
 
 #[test]
 fn a_scaled_deployment_keeps_its_pods() {
-    let mut fake = Fake::default();
-    fake.put(deployment("web", 1, "x:1", None));
-    fake.settle();
-    fake.update("shop_web", |spec| {
+    let mut cluster = Cluster::default();
+    cluster.put(deployment("web", 1, "x:1", None));
+    cluster.settle();
+    cluster.update("shop_web", |spec| {
         spec.task.containers[0].image = "x:1@sha256:1".into();
         spec.task.placement.platforms = vec![Platform { architecture: "amd64".into(), os: "linux".into() }];
     });
-    let pinned = fake.service("shop_web").unwrap().spec.task.clone();
-    fake.put(deployment("web", 2, "x:1", None));
-    fake.settle();
-    assert_eq!((replicas(&fake, "shop_web"), &fake.service("shop_web").unwrap().spec.task), (2, &pinned));
+    let pinned = cluster.service("shop_web").unwrap().spec.task.clone();
+    cluster.put(deployment("web", 2, "x:1", None));
+    cluster.settle();
+    assert_eq!((replicas(&cluster, "shop_web"), &cluster.service("shop_web").unwrap().spec.task), (2, &pinned));
 }
 
 #[test]
 fn an_undo_gives_the_old_template_the_newest_number() {
-    let mut fake = Fake::default();
-    let numbers = |fake: &Fake| -> Vec<(String, u64)> {
-        let revisions = fake.world().revisions(known("Deployment"), "shop", "web");
+    let mut cluster = Cluster::default();
+    let numbers = |cluster: &Cluster| -> Vec<(String, u64)> {
+        let revisions = cluster.world().revisions(known("Deployment"), "shop", "web");
         let image = |object: &Value| {
             object.pointer("/spec/template/spec/containers/0/image").and_then(Value::as_str).unwrap().to_owned()
         };
         revisions.iter().map(|(_, object)| (image(object), crate::view::revision::number(object))).collect()
     };
     for image in ["x:1", "x:2", "x:1"] {
-        fake.put(deployment("web", 1, image, None));
-        fake.settle();
+        cluster.put(deployment("web", 1, image, None));
+        cluster.settle();
     }
-    assert_eq!(numbers(&fake), [("x:2".to_owned(), 2), ("x:1".to_owned(), 3)]);
+    assert_eq!(numbers(&cluster), [("x:2".to_owned(), 2), ("x:1".to_owned(), 3)]);
 }
 
 #[test]
 fn a_stored_workload_that_grows_beyond_its_budget_fails_alone_and_says_why() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::default();
     let mut doubling = deployment("doubling", 1, "x:1", None);
     let env = (0..40).map(|n| json!({"name": format!("A{}", n + 1), "value": format!("$(A{n})$(A{n})")}));
     doubling["spec"]["template"]["spec"]["containers"][0]["env"] = env.collect();
-    fake.put(doubling);
-    fake.put(json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "empty"}}));
-    fake.put(deployment("web", 1, "x:1", None));
-    fake.settle();
-    assert_eq!(fake.world().0.services().len(), 1);
-    let warnings = fake.world().events(Some("shop")).into_iter().filter(|event| event["type"] == "Warning");
+    cluster.put(doubling);
+    cluster.put(json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "empty"}}));
+    cluster.put(deployment("web", 1, "x:1", None));
+    cluster.settle();
+    assert_eq!(cluster.world().0.services().len(), 1);
+    let warnings = cluster.world().events(Some("shop")).into_iter().filter(|event| event["type"] == "Warning");
     let messages: Vec<String> = warnings.map(|event| event["message"].to_string()).collect();
     assert!(messages[0].contains("has no spec") && messages[1].contains("more than 1048576 bytes"), "{messages:?}");
 }
 
 #[test]
 fn an_empty_value_is_an_empty_file() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::with_earlier_node();
     let mut web = deployment("web", 1, "x:1", None);
     let pod = &mut web["spec"]["template"]["spec"];
     pod["volumes"] = json!([{"name": "v", "secret": {"secretName": "s"}}]);
     pod["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-    fake.put(secret("s", ""));
-    fake.put(web);
-    fake.settle();
-    let secret = &fake.world().0.secrets()[0];
+    cluster.put(secret("s", ""));
+    cluster.put(web);
+    cluster.settle();
+    let secret = &cluster.world().0.secrets()[0];
     assert!(secret.spec.annotations.labels.contains_key(skep_proto::model::secret::EMPTY_LABEL));
-    assert_eq!(fake.service("shop_web").unwrap().spec.task.containers[0].secrets[0].id, secret.id);
+    assert_eq!(cluster.service("shop_web").unwrap().spec.task.containers[0].secrets[0].id, secret.id);
 }
 
 /// One random change of the cluster.
@@ -276,7 +280,6 @@ enum Act {
     Secret(String, u8),
     Remove(&'static str, String),
     Scale(String, u64),
-    Start(String),
     Crash(String),
     Settle,
     /// The watchers' manager fails: they miss the previous change and resume from their version on another manager.
@@ -291,29 +294,27 @@ fn act() -> impl Strategy<Value = Act> {
         1 => (name(), 0..3_u8).prop_map(|(n, v)| Act::Secret(n, v)),
         1 => (prop_oneof![Just("Deployment"), Just("StatefulSet"), Just("Secret")], name()).prop_map(|(k, n)| Act::Remove(k, n)),
         1 => (name(), 0..4_u64).prop_map(|(n, r)| Act::Scale(n, r)),
-        2 => name().prop_map(Act::Start),
         1 => name().prop_map(Act::Crash),
         3 => Just(Act::Settle),
         1 => Just(Act::Failover),
     ]
 }
 
-fn run(fake: &mut Fake, act: &Act) {
+fn run(cluster: &mut Cluster, act: &Act) {
     let service = |name: &str| format!("shop_{name}");
     match act {
         Act::Put(name, replicas, image, uses) => {
-            fake.put(deployment(name, *replicas, &format!("x:{image}"), uses.then_some(name.as_str())));
+            cluster.put(deployment(name, *replicas, &format!("x:{image}"), uses.then_some(name.as_str())));
         }
-        Act::Other(kind, name) => fake.put(workload(kind, name)),
-        Act::Secret(name, value) => fake.put(secret(name, &value.to_string())),
-        Act::Remove(kind, name) => fake.remove(kind, name),
-        Act::Scale(name, replicas) if fake.service(&service(name)).is_some() => {
-            fake.update(&service(name), |spec| spec.mode = ServiceMode::Replicated { replicas: *replicas });
+        Act::Other(kind, name) => cluster.put(workload(kind, name)),
+        Act::Secret(name, value) => cluster.put(secret(name, &value.to_string())),
+        Act::Remove(kind, name) => cluster.remove(kind, name),
+        Act::Scale(name, replicas) if cluster.service(&service(name)).is_some() => {
+            cluster.update(&service(name), |spec| spec.mode = ServiceMode::Replicated { replicas: *replicas });
         }
-        Act::Start(name) if fake.service(&service(name)).is_some() => fake.start(&service(name)),
-        Act::Crash(name) if fake.service(&service(name)).is_some() => fake.crash(&service(name)),
-        Act::Scale(..) | Act::Start(_) | Act::Crash(_) | Act::Failover => {}
-        Act::Settle => drop(fake.settle()),
+        Act::Crash(name) if cluster.service(&service(name)).is_some() => cluster.crash(&service(name)),
+        Act::Scale(..) | Act::Crash(_) | Act::Failover => {}
+        Act::Settle => drop(cluster.settle()),
     }
 }
 
@@ -322,11 +323,11 @@ proptest! {
 
     #[test]
     fn every_namespace_settles_and_has_the_services_of_its_manifests(acts in prop::collection::vec(act(), 1..20)) {
-        let mut fake = Fake::default();
-        acts.iter().for_each(|act| run(&mut fake, act));
-        fake.settle();
-        prop_assert_eq!(fake.settle(), 0);
-        let world = fake.world();
+        let mut cluster = Cluster::default();
+        acts.iter().for_each(|act| run(&mut cluster, act));
+        cluster.settle();
+        prop_assert_eq!(cluster.settle(), 0);
+        let world = cluster.world();
         for name in ["a", "b", "c"] {
             let object = world.get(known("Deployment"), "shop", name);
             let lacks = object.as_ref().is_some_and(|object| {
@@ -346,11 +347,11 @@ proptest! {
 
     #[test]
     fn everything_that_is_shown_fits_its_schema(acts in prop::collection::vec(act(), 1..20)) {
-        let mut fake = Fake::default();
-        acts.iter().for_each(|act| run(&mut fake, act));
-        fake.settle();
+        let mut cluster = Cluster::default();
+        acts.iter().for_each(|act| run(&mut cluster, act));
+        cluster.settle();
         for kind in crate::kinds::KINDS {
-            for mut object in fake.world().list(kind, None) {
+            for mut object in cluster.world().list(kind, None) {
                 let findings = crate::schema::check::check(kind.schema(), &mut object);
                 prop_assert_eq!(findings, crate::schema::check::Findings::default(), "{}", object);
             }
@@ -359,18 +360,18 @@ proptest! {
 
     #[test]
     fn a_watchers_picture_is_that_of_a_new_list(acts in prop::collection::vec(act(), 1..20)) {
-        let mut fake = Fake::default();
+        let mut cluster = Cluster::default();
         let kinds = crate::kinds::KINDS.iter().filter(|kind| kind.namespaced);
         let selectors = ["", "app=a", "app!=a"];
         let mut pictures: Vec<Picture> =
-            kinds.flat_map(|kind| selectors.map(|selector| Picture::new(kind, selector, &fake.world()))).collect();
+            kinds.flat_map(|kind| selectors.map(|selector| Picture::new(kind, selector, &cluster.world()))).collect();
         let is_failover = |act: Option<&Act>| matches!(act, Some(Act::Failover));
         for (number, act) in acts.iter().enumerate() {
-            run(&mut fake, act);
+            run(&mut cluster, act);
             if is_failover(acts.get(number + 1)) {
                 continue;
             }
-            let world = fake.world();
+            let world = cluster.world();
             for picture in &mut pictures {
                 picture.follow(&world, is_failover(Some(act)));
                 let [listed, known] = picture.compare(&world);

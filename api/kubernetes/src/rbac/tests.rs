@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::fake::Fake;
+use crate::testing::Cluster;
 
 fn app() -> Account {
     Account { namespace: "shop".into(), name: "app".into() }
@@ -18,52 +18,52 @@ fn role(rules: Value) -> Value {
     json!({"kind": "Role", "metadata": {"name": "own", "namespace": "shop"}, "rules": rules})
 }
 
-fn with(rules: Value) -> Fake {
-    let mut fake = Fake::default();
-    fake.put(role(rules));
-    fake.put(binding("Role", "own", json!({ENFORCED: "true"})));
-    fake
+fn with(rules: Value) -> Cluster {
+    let mut cluster = Cluster::default();
+    cluster.put(role(rules));
+    cluster.put(binding("Role", "own", json!({ENFORCED: "true"})));
+    cluster
 }
 
 /// `VERB RESOURCE [NAME]` in the core group.
-fn may(fake: &Fake, namespace: &str, request: &str) -> bool {
+fn may(cluster: &Cluster, namespace: &str, request: &str) -> bool {
     let mut words = request.split(' ');
     let [verb, resource, name] = std::array::from_fn(|_| words.next().unwrap_or_default());
-    app().may(&fake.world(), &Access { verb, group: "", resource, name, namespace })
+    app().may(&cluster.world(), &Access { verb, group: "", resource, name, namespace })
 }
 
 #[test]
 fn a_rule_allows_its_verbs_resources_and_names_in_its_namespace() {
-    let fake = with(json!([
+    let cluster = with(json!([
         {"apiGroups": [""], "resources": ["pods", "*/scale"], "verbs": ["get"], "resourceNames": null},
         {"apiGroups": [""], "resources": ["configmaps"], "verbs": ["*"], "resourceNames": ["own"]},
         {"apiGroups": ["apps"], "resources": ["*"], "verbs": ["*"]},
     ]));
     let allowed = ["get pods a", "get replicationcontrollers/scale a", "delete configmaps own"];
     let refused = ["list pods", "get pods/log a", "get configmaps other", "create configmaps", "get secrets a"];
-    assert_eq!(allowed.map(|request| may(&fake, "shop", request)), [true; 3]);
-    assert_eq!(refused.map(|request| may(&fake, "shop", request)), [false; 5]);
-    assert_eq!(["other", ""].map(|namespace| may(&fake, namespace, allowed[0])), [false; 2]);
+    assert_eq!(allowed.map(|request| may(&cluster, "shop", request)), [true; 3]);
+    assert_eq!(refused.map(|request| may(&cluster, "shop", request)), [false; 5]);
+    assert_eq!(["other", ""].map(|namespace| may(&cluster, namespace, allowed[0])), [false; 2]);
 }
 
 #[test]
 fn the_role_view_shows_no_secrets_and_edit_changes_no_roles() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::default();
     let requests = ["list pods", "get pods/log a", "get secrets a", "create pods/exec a", "delete services a"];
     for (role, expected) in [("view", [true, true, false, false, false]), ("edit", [true; 5])] {
-        fake.put(binding("ClusterRole", role, json!({ENFORCED: "true"})));
-        assert_eq!(requests.map(|request| may(&fake, "shop", request)), expected, "{role}");
+        cluster.put(binding("ClusterRole", role, json!({ENFORCED: "true"})));
+        assert_eq!(requests.map(|request| may(&cluster, "shop", request)), expected, "{role}");
         let roles = Access { verb: "get", group: GROUP, resource: "roles", name: "a", namespace: "shop" };
-        assert!(!app().may(&fake.world(), &roles));
+        assert!(!app().may(&cluster.world(), &roles));
     }
 }
 
 #[test]
 fn a_binding_of_an_earlier_release_has_no_effect_and_the_refusal_says_so() {
-    let mut fake = Fake::default();
-    fake.put(binding("ClusterRole", "cluster-admin", json!({})));
+    let mut cluster = Cluster::default();
+    cluster.put(binding("ClusterRole", "cluster-admin", json!({})));
     let access = Access { verb: "list", resource: "pods", namespace: "shop", ..Access::default() };
-    let refusal = app().authorize(&fake.world(), &access).unwrap_err();
+    let refusal = app().authorize(&cluster.world(), &access).unwrap_err();
     assert!(
         refusal
             .message
@@ -78,9 +78,10 @@ fn an_account_grants_only_what_it_has() {
         rule.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         rule
     };
-    let fake = with(json!([pods(json!({})), pods(json!({"resources": ["secrets"], "resourceNames": ["own"]}))]));
-    let check =
-        |object: Value| escalation::check(&fake.world(), &app(), known(text(&object["kind"])), (None, &object)).is_ok();
+    let cluster = with(json!([pods(json!({})), pods(json!({"resources": ["secrets"], "resourceNames": ["own"]}))]));
+    let check = |object: Value| {
+        escalation::check(&cluster.world(), &app(), known(text(&object["kind"])), (None, &object)).is_ok()
+    };
     let grants = |more| check(role(json!([pods(more)])));
     assert!(
         grants(json!({"resourceNames": ["a"]})) && grants(json!({"resources": ["secrets"], "resourceNames": ["own"]}))

@@ -169,12 +169,12 @@ fn public_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Fake;
+    use crate::testing::Cluster;
 
     #[test]
     fn a_document_has_every_schema_that_it_refers_to() {
         for kind in KINDS {
-            let document = document(&Fake::default().world(), &[], kind.group(), kind.version()).unwrap();
+            let document = document(&Cluster::default().world(), &[], kind.group(), kind.version()).unwrap();
             let (text, schemas) = (document.to_string(), &document["components"]["schemas"]);
             for name in text.split("#/components/schemas/").skip(1).filter_map(|rest| rest.split('"').next()) {
                 assert!(schemas[name].is_object(), "{name}");
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn keys_of_lists_are_left_to_kubectl() {
-        let document = document(&Fake::default().world(), &[], "apps", "v1").unwrap();
+        let document = document(&Cluster::default().world(), &[], "apps", "v1").unwrap();
         let path = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"];
         assert!(path["patch"]["requestBody"].is_null());
         assert_eq!(path["patch"]["parameters"][2]["name"], "fieldValidation");

@@ -184,16 +184,16 @@ async fn run(feeds: Feeds, kind: Kind, caller: Arc<dyn Caller>, Followed { mut s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fake::Fake;
     use crate::kinds::known;
+    use crate::testing::Cluster;
 
     #[test]
     fn a_watcher_that_joins_during_a_change_does_not_miss_it() {
-        let (kind, feeds, fake) = (known("Pod"), Feeds::default(), Fake::default());
-        let latest = fake.world().0;
+        let (kind, feeds, cluster) = (known("Pod"), Feeds::default(), Cluster::default());
+        let latest = cluster.world().0;
         let feed = Feed { steps: broadcast::Sender::new(QUEUE), latest, recent: VecDeque::new(), since: 0 };
         feeds.lock().insert(name(kind), feed);
-        let (changed, state) = (Arc::new(Changed::All), fake.world().0);
+        let (changed, state) = (Arc::new(Changed::All), cluster.world().0);
         assert!(feeds.publish(kind, &changed, &state, None), "nobody watches");
         let mut steps = feeds.lock()[&name(kind)].steps.subscribe();
         assert!(!feeds.publish(kind, &changed, &state, None), "the differences are needed");

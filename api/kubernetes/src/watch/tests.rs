@@ -6,8 +6,8 @@ use skep_proto::model::Timestamp;
 use skep_proto::model::role::Role;
 
 use super::*;
-use crate::fake::Fake;
 use crate::kinds::known;
+use crate::testing::Cluster;
 use crate::view::key;
 
 /// What a client knows from the events of a watch.
@@ -22,7 +22,7 @@ impl Picture {
         let shared = Shared {
             history: Arc::default(),
             feeds: Feeds::default(),
-            caller: Arc::new(crate::fake::Unreachable),
+            caller: Arc::new(crate::testing::Unreachable),
             clock: Arc::new(|| Timestamp(0)),
         };
         let selector = Selector::read(None, selector, "").expect("a selector");
@@ -102,35 +102,39 @@ fn summary(pieces: &[Bytes]) -> Vec<String> {
 #[tokio::test]
 async fn a_client_gets_each_write_after_any_version() {
     for kind in ["ConfigMap", "ServiceAccount"] {
-        let mut fake = Fake::default();
-        let watcher = Picture::new(known(kind), "", &fake.world()).watcher;
-        watcher.shared.history.keep_for(&watcher.kind, &fake.world().0);
+        let mut cluster = Cluster::default();
+        let watcher = Picture::new(known(kind), "", &cluster.world()).watcher;
+        watcher.shared.history.keep_for(&watcher.kind, &cluster.world().0);
         let object = |name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
-        ["a", "a", "b"].into_iter().for_each(|name| fake.put(object(name)));
-        fake.remove(kind, "a");
-        fake.put(object("a"));
-        let all = ["ADDED a 1", "MODIFIED a 2", "ADDED b 3", "DELETED a 4", "ADDED a 5"];
+        ["a", "a", "b"].into_iter().for_each(|name| cluster.put(object(name)));
+        cluster.remove(kind, "a");
+        cluster.put(object("a"));
+        // The first two versions are those of the cluster and its node.
+        let all = ["ADDED a 3", "MODIFIED a 4", "ADDED b 5", "DELETED a 6", "ADDED a 7"];
         for from in 0..=all.len() {
-            assert_eq!(summary(&watcher.since(from as u64, &fake.world().0).await.unwrap()), all[from..], "{kind}");
+            assert_eq!(
+                summary(&watcher.since(from as u64 + 2, &cluster.world().0).await.unwrap()),
+                all[from..],
+                "{kind}"
+            );
         }
     }
 }
 
 #[tokio::test]
 async fn a_client_that_was_cut_off_within_a_step_gets_its_other_writes() {
-    let mut fake = Fake::default();
-    let watcher = Picture::new(known("ConfigMap"), "", &fake.world()).watcher;
+    let mut cluster = Cluster::default();
+    let watcher = Picture::new(known("ConfigMap"), "", &cluster.world()).watcher;
     for name in ["a", "b"] {
-        fake.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}));
+        cluster.put(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}}));
     }
-    ["a", "b"].into_iter().for_each(|name| fake.remove("ConfigMap", name));
-    fake.join_writes();
-    assert_eq!(summary(&watcher.since(4, &fake.world().0).await.unwrap()), ["DELETED b 4"]);
+    cluster.remove_together("ConfigMap", &["a", "b"]);
+    assert_eq!(summary(&watcher.since(5, &cluster.world().0).await.unwrap()), ["DELETED b 5"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn bookmarks_come_while_other_objects_change() {
-    let world = Fake::default().world();
+    let world = Cluster::default().world();
     let (sender, steps) = tokio::sync::broadcast::channel(4);
     let watcher = Picture::new(known("Secret"), "", &world).watcher;
     let lines = Arc::new(watcher)
@@ -142,5 +146,5 @@ async fn bookmarks_come_while_other_objects_change() {
         }
     };
     let (lines, ()) = tokio::join!(lines.collect::<Vec<_>>(), changes);
-    assert_eq!(summary(&lines), ["BOOKMARK null 0"; 2]);
+    assert_eq!(summary(&lines), ["BOOKMARK null 2"; 2]);
 }

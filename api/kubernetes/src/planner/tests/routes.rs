@@ -35,21 +35,21 @@ fn site() -> Vec<Value> {
     ingresses.into_iter().chain(backends).chain([users("auth")]).collect()
 }
 
-fn with(objects: &[Value]) -> Fake {
-    let mut fake = Fake::default();
-    objects.iter().cloned().for_each(|object| fake.put(object));
-    fake.settle();
-    fake
+fn with(objects: &[Value]) -> Cluster {
+    let mut cluster = Cluster::default();
+    objects.iter().cloned().for_each(|object| cluster.put(object));
+    cluster.settle();
+    cluster
 }
 
-fn routes_of_admin(fake: &Fake) -> Vec<Route> {
-    let services = fake.world().0.services();
+fn routes_of_admin(cluster: &Cluster) -> Vec<Route> {
+    let services = cluster.world().0.services();
     let all = services.iter().flat_map(|service| service.routes().to_vec());
     all.filter(|route| route.path == "/admin").collect()
 }
 
-fn stored(fake: &Fake, name: &str) -> Option<IngressRoutes> {
-    Some(fake.world().0.document(&Kind::Routes.path("shop", name))?.read().unwrap())
+fn stored(cluster: &Cluster, name: &str) -> Option<IngressRoutes> {
+    Some(cluster.world().0.document(&Kind::Routes.path("shop", name))?.read().unwrap())
 }
 
 proptest! {
@@ -58,8 +58,8 @@ proptest! {
     #[test]
     fn no_loss_or_damage_opens_a_guarded_path(changes in prop::collection::vec((1..10_usize, 0..3), 1..8)) {
         let objects = site();
-        let mut fake = with(&objects);
-        prop_assert_eq!(routes_of_admin(&fake).len(), 2);
+        let mut cluster = with(&objects);
+        prop_assert_eq!(routes_of_admin(&cluster).len(), 2);
         for (position, change) in changes {
             let mut object = objects[position].clone();
             let (kind, name) = (objects[position]["kind"].as_str().unwrap(), objects[position]["metadata"]["name"].as_str().unwrap());
@@ -70,13 +70,13 @@ proptest! {
                 (1, _) => object["metadata"]["annotations"][format!("{NGINX}auth-url")] = "https://sso".into(),
                 _ => {}
             }
-            fake.put(object);
+            cluster.put(object);
             if change == 0 {
-                fake.remove(kind, name);
+                cluster.remove(kind, name);
             }
-            fake.settle();
-            prop_assert_eq!(stored(&fake, "admin").unwrap().rules[0].address.to_string(), "a.test/admin");
-            for route in routes_of_admin(&fake) {
+            cluster.settle();
+            prop_assert_eq!(stored(&cluster, "admin").unwrap().rules[0].address.to_string(), "a.test/admin");
+            for route in routes_of_admin(&cluster) {
                 prop_assert!(!route.allow.is_empty() && !route.basic_auth.is_empty(), "{route:?}");
             }
         }
@@ -85,41 +85,41 @@ proptest! {
 
 #[test]
 fn a_rule_says_what_it_lacks_and_goes_with_its_ingress() {
-    let mut fake = with(&site());
-    assert_eq!(stored(&fake, "admin").unwrap().rules[0].problem, "");
-    fake.remove("Secret", "users");
-    fake.settle();
-    assert_eq!(stored(&fake, "admin").unwrap().rules[0].problem, "there is no Secret users with the key auth");
-    assert_eq!(routes_of_admin(&fake), []);
-    fake.remove("Ingress", "admin");
-    fake.settle();
-    assert_eq!((stored(&fake, "admin"), routes_of_admin(&fake)), (None, vec![]), "a canary alone serves nothing");
+    let mut cluster = with(&site());
+    assert_eq!(stored(&cluster, "admin").unwrap().rules[0].problem, "");
+    cluster.remove("Secret", "users");
+    cluster.settle();
+    assert_eq!(stored(&cluster, "admin").unwrap().rules[0].problem, "there is no Secret users with the key auth");
+    assert_eq!(routes_of_admin(&cluster), []);
+    cluster.remove("Ingress", "admin");
+    cluster.settle();
+    assert_eq!((stored(&cluster, "admin"), routes_of_admin(&cluster)), (None, vec![]), "a canary alone serves nothing");
 }
 
 #[test]
 fn a_new_guard_reaches_a_workload_that_cannot_be_updated() {
-    let mut fake = with(&[ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)]);
-    fake.put(deployment("admin", 1, "x:2", Some("missing")));
-    fake.put(ingress("admin", "/admin", &[("auth-secret", "users")]));
-    fake.put(users("auth"));
-    fake.settle();
-    assert!(routes_of_admin(&fake)[0].has_guard());
-    assert_eq!(fake.service("shop_admin").unwrap().spec.task.containers[0].image, "x:1");
+    let mut cluster = with(&[ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)]);
+    cluster.put(deployment("admin", 1, "x:2", Some("missing")));
+    cluster.put(ingress("admin", "/admin", &[("auth-secret", "users")]));
+    cluster.put(users("auth"));
+    cluster.settle();
+    assert!(routes_of_admin(&cluster)[0].has_guard());
+    assert_eq!(cluster.service("shop_admin").unwrap().spec.task.containers[0].image, "x:1");
 }
 
 #[test]
 fn a_route_that_another_service_has_does_not_stop_the_workload() {
-    let mut fake = with(&[deployment("web", 1, "x:1", None)]);
-    let mut other = fake.service("shop_web").unwrap().spec.clone();
+    let mut cluster = with(&[deployment("web", 1, "x:1", None)]);
+    let mut other = cluster.service("shop_web").unwrap().spec.clone();
     (other.annotations.name, other.annotations.labels) =
         ("other".into(), [("skep.route".into(), "a.test/admin".into())].into_iter().collect());
-    fake.apply(skep_backend::stacks::Step::CreateService(other));
+    cluster.apply(skep_backend::stacks::Step::CreateService(other));
     for object in [ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)] {
-        fake.put(object);
+        cluster.put(object);
     }
-    fake.settle();
-    assert!(!fake.service("shop_admin").unwrap().spec.has_routes());
-    assert_eq!(stored(&fake, "admin").unwrap().rules[0].problem, "the route a.test/admin belongs to service other");
+    cluster.settle();
+    assert!(!cluster.service("shop_admin").unwrap().spec.has_routes());
+    assert_eq!(stored(&cluster, "admin").unwrap().rules[0].problem, "the route a.test/admin belongs to service other");
 }
 
 #[test]
@@ -127,16 +127,16 @@ fn a_guarded_path_of_another_class_does_not_fall_to_an_open_rule() {
     let mut objects = site();
     objects.remove(2);
     objects[0]["spec"]["ingressClassName"] = "ngnix".into();
-    let fake = with(&objects);
-    assert_eq!(routes_of_admin(&fake), []);
-    assert_eq!(stored(&fake, "admin").unwrap().rules[0].problem, "its class ngnix is not skep, nginx or traefik");
+    let cluster = with(&objects);
+    assert_eq!(routes_of_admin(&cluster), []);
+    assert_eq!(stored(&cluster, "admin").unwrap().rules[0].problem, "its class ngnix is not skep, nginx or traefik");
     objects.remove(1);
     assert!(stored(&with(&objects), "admin").is_none(), "the host is left to its own controller");
-    let mut fake = with(&objects);
-    let mut other = fake.service("shop_web").unwrap().spec.clone();
+    let mut cluster = with(&objects);
+    let mut other = cluster.service("shop_web").unwrap().spec.clone();
     (other.annotations.name, other.annotations.labels) =
         ("other".into(), [("skep.route".into(), "a.test".into())].into_iter().collect());
-    fake.apply(skep_backend::stacks::Step::CreateService(other));
-    fake.settle();
-    assert!(stored(&fake, "admin").is_some(), "the open route is outside of the namespace");
+    cluster.apply(skep_backend::stacks::Step::CreateService(other));
+    cluster.settle();
+    assert!(stored(&cluster, "admin").is_some(), "the open route is outside of the namespace");
 }

@@ -31,42 +31,42 @@ fn uri(kind: &str, name: &str) -> String {
     format!("{}/{name}", collection(known(kind)))
 }
 
-async fn create(fake: &mut Fake, object: &Value) -> Vec<String> {
-    store(fake, Role::Admin, "POST", &collection(known(object["kind"].as_str().unwrap())), object).await.warnings
+async fn create(cluster: &mut Cluster, object: &Value) -> Vec<String> {
+    store(cluster, Role::Admin, "POST", &collection(known(object["kind"].as_str().unwrap())), object).await.warnings
 }
 
-async fn delete(fake: &mut Fake, kind: &str, name: &str) -> Vec<String> {
-    store(fake, Role::Admin, "DELETE", &uri(kind, name), &json!({})).await.warnings
+async fn delete(cluster: &mut Cluster, kind: &str, name: &str) -> Vec<String> {
+    store(cluster, Role::Admin, "DELETE", &uri(kind, name), &json!({})).await.warnings
 }
 
-async fn refusal(fake: &Fake, method: &str, uri: &str, body: &Value) -> (u16, String) {
-    let refusal = send(fake, Role::Admin, method, uri, body).await.unwrap_err();
+async fn refusal(cluster: &Cluster, method: &str, uri: &str, body: &Value) -> (u16, String) {
+    let refusal = send(cluster, Role::Admin, method, uri, body).await.unwrap_err();
     (refusal.code, refusal.status()["message"].as_str().unwrap().to_owned())
 }
 
-fn mount(fake: &Fake) -> Mount {
-    fake.service("shop_pg").unwrap().spec.task.containers[0].mounts[0].clone()
+fn mount(cluster: &Cluster) -> Mount {
+    cluster.service("shop_pg").unwrap().spec.task.containers[0].mounts[0].clone()
 }
 
-fn label(fake: &Fake, key: &str) -> Option<String> {
-    mount(fake).volume.unwrap().labels.get(key).cloned()
+fn label(cluster: &Cluster, key: &str) -> Option<String> {
+    mount(cluster).volume.unwrap().labels.get(key).cloned()
 }
 
 /// The volumes of the first two slots.
-fn mounted(fake: &Fake) -> [String; 2] {
-    [1, 2].map(|slot| expand_text(&mount(fake).source, &TaskContext::of_slot("shop_pg", slot)).unwrap())
+fn mounted(cluster: &Cluster) -> [String; 2] {
+    [1, 2].map(|slot| expand_text(&mount(cluster).source, &TaskContext::of_slot("shop_pg", slot)).unwrap())
 }
 
-fn bound(fake: &Fake) -> Vec<String> {
-    let claims = fake.world().list(known(CLAIM), Some("shop"));
+fn bound(cluster: &Cluster) -> Vec<String> {
+    let claims = cluster.world().list(known(CLAIM), Some("shop"));
     claims.iter().map(|claim| claim["spec"]["volumeName"].as_str().unwrap().to_owned()).collect()
 }
 
 #[tokio::test]
 async fn a_claim_that_is_created_again_gets_a_new_volume_unless_it_names_an_earlier_one() {
-    let (mut fake, claim) = (shop().await, example(known(CLAIM), "data"));
+    let (mut cluster, claim) = (shop().await, example(known(CLAIM), "data"));
     let named = |volume: &str| patched(CLAIM, "data", json!({"spec": {"volumeName": volume}}));
-    create(&mut fake, &workload("Deployment")).await;
+    create(&mut cluster, &workload("Deployment")).await;
     for (claim, volume, warnings) in [
         (&claim, "shop_data", 0),
         (&claim, "shop_data.2", 0),
@@ -74,40 +74,41 @@ async fn a_claim_that_is_created_again_gets_a_new_volume_unless_it_names_an_earl
         (&named("other_data"), "shop_data.3", 1),
         (&named("shop_data.2"), "shop_data.2", 0),
     ] {
-        assert_eq!(create(&mut fake, claim).await.len(), warnings);
-        store(&mut fake, Role::Admin, MERGE, &uri(CLAIM, "data"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
-        assert_eq!((&*mount(&fake).source, bound(&fake)), (volume, vec![volume.to_owned()]));
-        assert_eq!(refusal(&fake, "PUT", &uri(CLAIM, "data"), &named("shop_data.9")).await.0, 422);
-        delete(&mut fake, CLAIM, "data").await;
-        assert_eq!(mount(&fake).source, volume, "pods keep the volume of a deleted claim");
+        assert_eq!(create(&mut cluster, claim).await.len(), warnings);
+        store(&mut cluster, Role::Admin, MERGE, &uri(CLAIM, "data"), &json!({"metadata": {"labels": {"a": "b"}}}))
+            .await;
+        assert_eq!((&*mount(&cluster).source, bound(&cluster)), (volume, vec![volume.to_owned()]));
+        assert_eq!(refusal(&cluster, "PUT", &uri(CLAIM, "data"), &named("shop_data.9")).await.0, 422);
+        delete(&mut cluster, CLAIM, "data").await;
+        assert_eq!(mount(&cluster).source, volume, "pods keep the volume of a deleted claim");
     }
 }
 
 /// Kubernetes, "StatefulSets: Limitations": deleting or scaling down a StatefulSet does not delete its volumes.
 #[tokio::test]
 async fn claims_of_members_stay_until_they_are_deleted() {
-    let (mut fake, set) = (shop().await, workload("StatefulSet"));
-    create(&mut fake, &set).await;
-    let (code, message) = refusal(&fake, "DELETE", &uri(CLAIM, "data-pg-1"), &json!({})).await;
+    let (mut cluster, set) = (shop().await, workload("StatefulSet"));
+    create(&mut cluster, &set).await;
+    let (code, message) = refusal(&cluster, "DELETE", &uri(CLAIM, "data-pg-1"), &json!({})).await;
     assert!(code == 403 && message.contains("in use by the StatefulSet pg"), "{message}");
-    delete(&mut fake, "StatefulSet", "pg").await;
-    assert_eq!(bound(&fake), ["shop_data-pg-0", "shop_data-pg-1"]);
-    delete(&mut fake, CLAIM, "data-pg-1").await;
-    create(&mut fake, &set).await;
-    assert_eq!(mounted(&fake), ["shop_data-pg-0", "shop_data-pg-1.2"]);
-    assert_eq!(bound(&fake), mounted(&fake));
+    delete(&mut cluster, "StatefulSet", "pg").await;
+    assert_eq!(bound(&cluster), ["shop_data-pg-0", "shop_data-pg-1"]);
+    delete(&mut cluster, CLAIM, "data-pg-1").await;
+    create(&mut cluster, &set).await;
+    assert_eq!(mounted(&cluster), ["shop_data-pg-0", "shop_data-pg-1.2"]);
+    assert_eq!(bound(&cluster), mounted(&cluster));
 }
 
 #[tokio::test]
 async fn claims_are_deleted_with_their_namespace() {
-    let mut fake = shop().await;
+    let mut cluster = shop().await;
     for suffix in ["", ".2"] {
-        create(&mut fake, &example(known(CLAIM), "data")).await;
-        create(&mut fake, &workload("StatefulSet")).await;
-        assert_eq!(bound(&fake), ["data", "data-pg-0", "data-pg-1"].map(|name| format!("shop_{name}{suffix}")));
-        assert_eq!(bound(&fake)[1..], mounted(&fake));
-        delete(&mut fake, "Namespace", "shop").await;
-        create(&mut fake, &example(known("Namespace"), "shop")).await;
+        create(&mut cluster, &example(known(CLAIM), "data")).await;
+        create(&mut cluster, &workload("StatefulSet")).await;
+        assert_eq!(bound(&cluster), ["data", "data-pg-0", "data-pg-1"].map(|name| format!("shop_{name}{suffix}")));
+        assert_eq!(bound(&cluster)[1..], mounted(&cluster));
+        delete(&mut cluster, "Namespace", "shop").await;
+        create(&mut cluster, &example(known("Namespace"), "shop")).await;
     }
 }
 
@@ -116,49 +117,49 @@ async fn changes_of_a_class_and_of_annotations_reach_the_mount() {
     let class = patched("StorageClass", "safe", json!({"provisioner": "skep", "parameters": {"skep.standby": "1"}}));
     let claim = patched(CLAIM, "data", json!({"spec": {"storageClassName": "safe"}}));
     let annotated = |value: &str| json!({"metadata": {"annotations": {"skep.standby": value}}});
-    let mut fake = shop().await;
+    let mut cluster = shop().await;
     for object in [&class, &claim, &workload("Deployment")] {
-        assert_eq!(create(&mut fake, object).await, [""; 0]);
+        assert_eq!(create(&mut cluster, object).await, [""; 0]);
     }
-    assert_eq!(label(&fake, "skep.standby").as_deref(), Some("1"));
-    store(&mut fake, Role::Admin, MERGE, &uri(CLAIM, "data"), &annotated("2")).await;
+    assert_eq!(label(&cluster, "skep.standby").as_deref(), Some("1"));
+    store(&mut cluster, Role::Admin, MERGE, &uri(CLAIM, "data"), &annotated("2")).await;
     let daily = json!({"parameters": {"skep.backup": "@daily"}});
-    store(&mut fake, Role::Admin, MERGE, &uri("StorageClass", "safe"), &daily).await;
-    assert_eq!(["skep.standby", "skep.backup"].map(|key| label(&fake, key).unwrap()), ["2", "@daily"]);
+    store(&mut cluster, Role::Admin, MERGE, &uri("StorageClass", "safe"), &daily).await;
+    assert_eq!(["skep.standby", "skep.backup"].map(|key| label(&cluster, key).unwrap()), ["2", "@daily"]);
     for (uri, patch) in [
         (uri(CLAIM, "data"), annotated("many")),
         (uri("StorageClass", "safe"), json!({"parameters": {"skep.standby": "many"}})),
     ] {
-        let (code, message) = refusal(&fake, MERGE, &uri, &patch).await;
+        let (code, message) = refusal(&cluster, MERGE, &uri, &patch).await;
         assert!(code == 422 && message.contains("skep.standby"), "{message}");
     }
     assert_eq!(
-        delete(&mut fake, "StorageClass", "safe").await,
+        delete(&mut cluster, "StorageClass", "safe").await,
         ["the backups and standbys of this class end for 1 claim"]
     );
-    assert_eq!(label(&fake, "skep.backup"), None);
+    assert_eq!(label(&cluster, "skep.backup"), None);
 }
 
 #[tokio::test]
 async fn a_claim_template_may_change_only_in_its_protection() {
-    let (mut fake, mut set) = (shop().await, workload("StatefulSet"));
-    create(&mut fake, &set).await;
+    let (mut cluster, mut set) = (shop().await, workload("StatefulSet"));
+    create(&mut cluster, &set).await;
     set["spec"]["volumeClaimTemplates"][0]["metadata"]["annotations"] = json!({"skep.backup": "@daily"});
-    store(&mut fake, Role::Admin, "PUT", &uri("StatefulSet", "pg"), &set).await;
-    assert_eq!(label(&fake, "skep.backup").as_deref(), Some("@daily"));
+    store(&mut cluster, Role::Admin, "PUT", &uri("StatefulSet", "pg"), &set).await;
+    assert_eq!(label(&cluster, "skep.backup").as_deref(), Some("@daily"));
     set["spec"]["volumeClaimTemplates"][0]["metadata"]["annotations"] = json!({"team": "a"});
-    assert_eq!(refusal(&fake, "PUT", &uri("StatefulSet", "pg"), &set).await.0, 422);
+    assert_eq!(refusal(&cluster, "PUT", &uri("StatefulSet", "pg"), &set).await.0, 422);
 }
 
 #[tokio::test]
 async fn failures_of_a_volume_are_events_of_its_claim() {
-    let mut fake = shop().await;
-    create(&mut fake, &example(known(CLAIM), "data")).await;
-    let mut record = volume("shop_data", &fake.nodes[0], &[]);
+    let mut cluster = shop().await;
+    create(&mut cluster, &example(known(CLAIM), "data")).await;
+    let mut record = volume("shop_data", &cluster.world().0.nodes()[0], &[]);
     record.backups = Some(BackupHistory { failure: Some(failure("no space")), ..BackupHistory::default() });
     record.failure = Some(failure("no node"));
-    fake.volumes.push(record.into());
-    let mut events = fake.world().list(known("Event"), Some("shop"));
+    cluster.core.apply(skep_core::store::Change::create(&record));
+    let mut events = cluster.world().list(known("Event"), Some("shop"));
     events.retain(|event| event["involvedObject"]["kind"] == CLAIM && event["involvedObject"]["name"] == "data");
     let shown = events.iter().map(|event| ["type", "reason", "message"].map(|key| event[key].as_str().unwrap()));
     assert_eq!(Vec::from_iter(shown), [["Warning", "FailedBackup", "no space"], ["Warning", "FailedMove", "no node"]]);
@@ -166,11 +167,11 @@ async fn failures_of_a_volume_are_events_of_its_claim() {
 
 #[tokio::test]
 async fn deleting_the_claim_of_a_former_member_warns_of_the_restart_of_the_others() {
-    let mut fake = shop().await;
-    create(&mut fake, &workload("StatefulSet")).await;
+    let mut cluster = shop().await;
+    create(&mut cluster, &workload("StatefulSet")).await;
     for (replicas, expected) in [(1, true), (0, false)] {
-        accepted(&mut fake, MERGE, &uri("StatefulSet", "pg"), json!({"spec": {"replicas": replicas}})).await;
-        let warnings = delete(&mut fake, CLAIM, &format!("data-pg-{replicas}")).await;
+        accepted(&mut cluster, MERGE, &uri("StatefulSet", "pg"), json!({"spec": {"replicas": replicas}})).await;
+        let warnings = delete(&mut cluster, CLAIM, &format!("data-pg-{replicas}")).await;
         assert_eq!(warnings.concat().contains("restarts the members of the StatefulSet pg"), expected);
     }
 }

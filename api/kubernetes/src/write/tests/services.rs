@@ -19,20 +19,19 @@ async fn no_written_address_leads_to_a_loopback_a_link_or_the_tasks_of_other_net
             ("/api/v1/namespaces/default/endpoints", endpoints),
             ("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice),
         ] {
-            assert_eq!(refused(&Fake::default(), "POST", uri, object).await.0, 422, "{address}");
+            assert_eq!(refused(&Cluster::default(), "POST", uri, object).await.0, 422, "{address}");
         }
     }
 }
 
 #[tokio::test]
 async fn the_ingress_of_a_deleted_class_is_served_only_if_it_loses_no_guard() {
-    let mut fake = Fake::default();
-    fake.add_pod_network();
-    accepted(&mut fake, "POST", "/api/v1/namespaces", json!({"metadata": {"name": "shop"}})).await;
+    let mut cluster = Cluster::default();
+    accepted(&mut cluster, "POST", "/api/v1/namespaces", json!({"metadata": {"name": "shop"}})).await;
     let service = json!({"metadata": {"name": "nas"}, "spec": {"ports": [{"port": 80}]}});
-    accepted(&mut fake, "POST", "/api/v1/namespaces/shop/services", service).await;
+    accepted(&mut cluster, "POST", "/api/v1/namespaces/shop/services", service).await;
     accepted(
-        &mut fake,
+        &mut cluster,
         "POST",
         CLASSES,
         json!({"metadata": {"name": "traefik"}, "spec": {"controller": "traefik.io/ingress-controller"}}),
@@ -45,81 +44,79 @@ async fn the_ingress_of_a_deleted_class_is_served_only_if_it_loses_no_guard() {
             json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "nas", "port": {"number": 80}}}});
         let spec = json!({"ingressClassName": "traefik", "rules": [{"host": format!("{name}.test"), "http": {"paths": [path]}}]});
         accepted(
-            &mut fake,
+            &mut cluster,
             "POST",
             INGRESSES,
             json!({"metadata": {"name": name, "annotations": annotations}, "spec": spec}),
         )
         .await;
     }
-    assert!(fake.service("shop_nas_service").is_none());
-    accepted(&mut fake, "DELETE", &format!("{CLASSES}/traefik"), json!({})).await;
-    let routes = fake.service("shop_nas_service").unwrap().spec.routes();
+    assert!(cluster.service("shop_nas_service").is_none());
+    accepted(&mut cluster, "DELETE", &format!("{CLASSES}/traefik"), json!({})).await;
+    let routes = cluster.service("shop_nas_service").unwrap().spec.routes().to_vec();
     assert_eq!(Vec::from_iter(routes.iter().map(route::Route::address)), ["open.test"]);
 }
 
 #[tokio::test]
 async fn a_published_port_stays_where_it_is_when_the_selector_changes() {
-    let (mut fake, services) = (shop().await, collection(known("Service")));
-    fake.add_pod_network();
+    let (mut cluster, services) = (shop().await, collection(known("Service")));
     for name in ["blue", "green"] {
-        accepted(&mut fake, "POST", &collection(known("Deployment")), example(known("Deployment"), name)).await;
+        accepted(&mut cluster, "POST", &collection(known("Deployment")), example(known("Deployment"), name)).await;
         let spec = json!({"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 8000}]});
-        accepted(&mut fake, "POST", &services, json!({"metadata": {"name": name}, "spec": spec})).await;
+        accepted(&mut cluster, "POST", &services, json!({"metadata": {"name": name}, "spec": spec})).await;
     }
-    let has_port = |fake: &Fake| {
+    let has_port = |cluster: &Cluster| {
         ["shop_blue", "shop_green"]
-            .map(|name| fake.service(name).unwrap().spec.ports().any(|port| port.published == Some(8000)))
+            .map(|name| cluster.service(name).unwrap().spec.ports().any(|port| port.published == Some(8000)))
     };
     for app in ["typo", "green"] {
         accepted(
-            &mut fake,
+            &mut cluster,
             "PATCH application/merge-patch+json",
             &format!("{services}/blue"),
             json!({"spec": {"selector": {"app": app}}}),
         )
         .await;
-        assert_eq!(has_port(&fake), [true, false], "{app}");
+        assert_eq!(has_port(&cluster), [true, false], "{app}");
     }
-    accepted(&mut fake, "DELETE", &format!("{services}/blue"), json!({})).await;
-    assert_eq!(has_port(&fake), [false, true]);
+    accepted(&mut cluster, "DELETE", &format!("{services}/blue"), json!({})).await;
+    assert_eq!(has_port(&cluster), [false, true]);
 }
 
 #[tokio::test]
 async fn a_published_port_stays_with_its_service_when_its_workload_is_deleted() {
-    let (mut fake, services, deployments) =
+    let (mut cluster, services, deployments) =
         (shop().await, collection(known("Service")), collection(known("Deployment")));
-    fake.add_pod_network();
     for name in ["site", "pending"] {
-        accepted(&mut fake, "POST", &deployments, example(known("Deployment"), name)).await;
+        accepted(&mut cluster, "POST", &deployments, example(known("Deployment"), name)).await;
         let spec = json!({"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 8000}]});
-        accepted(&mut fake, "POST", &services, json!({"metadata": {"name": name}, "spec": spec})).await;
+        accepted(&mut cluster, "POST", &services, json!({"metadata": {"name": name}, "spec": spec})).await;
     }
-    let holder =
-        |fake: &Fake| fake.world().published_ports().into_iter().find(|((_, number), _)| *number == 8000).unwrap().1;
-    accepted(&mut fake, "DELETE", &format!("{deployments}/site"), json!({})).await;
-    assert!(fake.service("shop_site").is_none());
-    assert_eq!(holder(&fake), "shop_site_service");
-    accepted(&mut fake, "POST", &deployments, example(known("Deployment"), "site")).await;
-    assert_eq!(holder(&fake), "shop_site_service");
-    accepted(&mut fake, "DELETE", &format!("{services}/site"), json!({})).await;
-    assert_eq!(holder(&fake), "shop_pending");
+    let holder = |cluster: &Cluster| {
+        cluster.world().published_ports().into_iter().find(|((_, number), _)| *number == 8000).unwrap().1
+    };
+    accepted(&mut cluster, "DELETE", &format!("{deployments}/site"), json!({})).await;
+    assert!(cluster.service("shop_site").is_none());
+    assert_eq!(holder(&cluster), "shop_site_service");
+    accepted(&mut cluster, "POST", &deployments, example(known("Deployment"), "site")).await;
+    assert_eq!(holder(&cluster), "shop_site_service");
+    accepted(&mut cluster, "DELETE", &format!("{services}/site"), json!({})).await;
+    assert_eq!(holder(&cluster), "shop_pending");
 }
 
 #[tokio::test]
 async fn a_host_port_is_published_once() {
-    let (mut fake, mut pod) = (shop().await, example(known("Pod"), "edge"));
-    fake.add_pod_network();
+    let (mut cluster, mut pod) = (shop().await, example(known("Pod"), "edge"));
     pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8080}]);
-    accepted(&mut fake, "POST", &collection(known("Pod")), pod).await;
+    accepted(&mut cluster, "POST", &collection(known("Pod")), pod).await;
     assert_eq!(
-        Vec::from_iter(fake.service("shop_edge").unwrap().spec.ports().map(|port| port.published)),
+        Vec::from_iter(cluster.service("shop_edge").unwrap().spec.ports().map(|port| port.published)),
         [Some(8080)]
     );
 }
 
-async fn warnings_of(fake: &Fake, method: &str, uri: &str, body: &Value) -> String {
-    send(fake, Role::Admin, method, uri, body).await.unwrap().0.warnings.concat()
+async fn warnings_of(cluster: &Cluster, method: &str, uri: &str, body: &Value) -> String {
+    send(cluster, Role::Admin, method, uri, body).await.unwrap().0.warnings.concat()
 }
 
 /// It leads to the Service `web`.
@@ -131,43 +128,48 @@ fn ingress(host: &str) -> Value {
 
 #[tokio::test]
 async fn ways_past_the_guard_of_an_ingress_get_a_warning() {
-    let (mut fake, services, mut guarded) = (shop().await, collection(known("Service")), ingress("web.test"));
-    fake.add_pod_network();
-    accepted(&mut fake, "POST", &services, example(known("Service"), "web")).await;
+    let (mut cluster, services, mut guarded) = (shop().await, collection(known("Service")), ingress("web.test"));
+    accepted(&mut cluster, "POST", &services, example(known("Service"), "web")).await;
     guarded["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/auth-url": "https://sso.test/verify"});
-    assert!(warnings_of(&fake, "POST", INGRESSES, &guarded).await.contains("any pod can reach web"));
-    accepted(&mut fake, "POST", &collection(known("NetworkPolicy")), example(known("NetworkPolicy"), "all")).await;
-    assert_eq!(store(&mut fake, Role::Admin, "POST", INGRESSES, &guarded).await.warnings, [""; 0]);
-    let said = warnings_of(&fake, MERGE, &format!("{services}/web"), &json!({"spec": {"type": "NodePort"}})).await;
+    assert!(warnings_of(&cluster, "POST", INGRESSES, &guarded).await.contains("any pod can reach web"));
+    accepted(&mut cluster, "POST", &collection(known("NetworkPolicy")), example(known("NetworkPolicy"), "all")).await;
+    assert_eq!(store(&mut cluster, Role::Admin, "POST", INGRESSES, &guarded).await.warnings, [""; 0]);
+    let said = warnings_of(&cluster, MERGE, &format!("{services}/web"), &json!({"spec": {"type": "NodePort"}})).await;
     assert!(said.contains("bypasses the guard of web.test"), "{said}");
 }
 
 #[tokio::test]
 async fn an_ingress_that_takes_the_host_of_a_forward_auth_gets_a_warning() {
-    let mut fake = shop().await;
+    let mut cluster = shop().await;
     let labels = [("skep.route", "wiki.test"), ("skep.route.forward-auth", "https://sso.test:443/verify")];
-    fake.update("shop_db", |spec| {
+    cluster.update("shop_db", |spec| {
         spec.annotations.labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into_iter().collect();
     });
-    assert!(warnings_of(&fake, "POST", INGRESSES, &ingress("sso.test")).await.contains("who may enter wiki.test"));
-    assert_eq!(warnings_of(&fake, "POST", INGRESSES, &ingress("web.test")).await, "");
+    assert!(warnings_of(&cluster, "POST", INGRESSES, &ingress("sso.test")).await.contains("who may enter wiki.test"));
+    assert_eq!(warnings_of(&cluster, "POST", INGRESSES, &ingress("web.test")).await, "");
 }
 
 #[test]
 fn a_list_says_that_it_lacks_the_objects_of_an_apply() {
-    let mut fake = Fake::default();
+    let mut cluster = Cluster::default();
     let applied = AppliedPods { stack: "shop".into(), policies: vec![Policy::default()], ..AppliedPods::default() };
-    fake.apply(Step::Put(Draft::new(None, AppliedPods::path("shop"), applied.content())));
-    assert_eq!(["NetworkPolicy", "Service"].map(|kind| fake.world().unlisted(kind, "shop").is_some()), [true, false]);
+    cluster.apply(Step::Put(Draft::new(None, AppliedPods::path("shop"), applied.content())));
+    assert_eq!(
+        ["NetworkPolicy", "Service"].map(|kind| cluster.world().unlisted(kind, "shop").is_some()),
+        [true, false]
+    );
 }
 
 #[tokio::test]
 async fn a_load_balancer_has_an_event_while_it_is_pending() {
-    let (mut fake, mut service) = (shop().await, example(known("Service"), "web"));
+    let (mut cluster, mut service) = (shop().await, example(known("Service"), "web"));
+    cluster.core.paused = vec!["allocator"];
     service["spec"]["type"] = json!("LoadBalancer");
-    accepted(&mut fake, "POST", &collection(known("Service")), service).await;
-    let waits = |fake: &Fake| fake.world().events(None).iter().any(|event| event["reason"] == "EnsuringLoadBalancer");
-    assert!(waits(&fake));
-    fake.publish("shop_web", 80, 80);
-    assert!(!waits(&fake));
+    accepted(&mut cluster, "POST", &collection(known("Service")), service).await;
+    let waits =
+        |cluster: &Cluster| cluster.world().events(None).iter().any(|event| event["reason"] == "EnsuringLoadBalancer");
+    assert!(waits(&cluster));
+    cluster.core.paused.clear();
+    cluster.settle();
+    assert!(!waits(&cluster));
 }

@@ -15,15 +15,15 @@ fn guard(operation: &str, resource: &str, more: Value) -> Value {
 
 #[tokio::test]
 async fn a_webhook_that_is_down_blocks_all_that_it_matches_but_its_own_removal() {
-    let mut fake = Fake::default();
-    accepted(&mut fake, "POST", HOOKS, guard("DELETE", "*/*", json!({}))).await;
-    accepted(&mut fake, "POST", MAPS, json!({"metadata": {"name": "one"}})).await;
+    let mut cluster = Cluster::default();
+    accepted(&mut cluster, "POST", HOOKS, guard("DELETE", "*/*", json!({}))).await;
+    accepted(&mut cluster, "POST", MAPS, json!({"metadata": {"name": "one"}})).await;
     let text = "Internal error occurred: failed calling webhook \"guard.example.com\": connection refused";
     for uri in [MAPS.to_owned(), format!("{MAPS}/one"), format!("{MAPS}/one?dryRun=All")] {
-        assert_eq!(refused(&fake, "DELETE", &uri, json!({})).await, (500, text.to_owned()), "{uri}");
+        assert_eq!(refused(&cluster, "DELETE", &uri, json!({})).await, (500, text.to_owned()), "{uri}");
     }
-    accepted(&mut fake, "DELETE", &format!("{HOOKS}/guard"), json!({})).await;
-    accepted(&mut fake, "DELETE", MAPS, json!({})).await;
+    accepted(&mut cluster, "DELETE", &format!("{HOOKS}/guard"), json!({})).await;
+    accepted(&mut cluster, "DELETE", MAPS, json!({})).await;
 }
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn a_webhook_that_would_not_be_asked_is_refused_by_name() {
     for configuration in
         [guard("CREATE", "pods", json!({})), guard("*", "*", json!({})), guard("*", "secrets", of_authorizer)]
     {
-        let (code, text) = refused(&Fake::default(), "POST", HOOKS, configuration).await;
+        let (code, text) = refused(&Cluster::default(), "POST", HOOKS, configuration).await;
         assert!(code == 422 && text.contains("Forbidden: the webhook guard.example.com"), "{text}");
     }
 }
