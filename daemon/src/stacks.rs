@@ -25,7 +25,7 @@ impl PinImages for ImagePins {
 pub fn parts(images: Arc<dyn PinImages>) -> StackParts {
     StackParts {
         planners: vec![
-            Arc::new(skep_stack::Applies),
+            Arc::new(skep_stack::Releases),
             Arc::new(skep_kubernetes::Manifests),
             Arc::new(skep_kubernetes::Collector::default()),
         ],

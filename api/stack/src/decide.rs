@@ -1,7 +1,6 @@
-//! Decides what an apply is to do: the plan for the user, and the targets for the leader. Pure.
+//! Decides what an apply is to do: the plan for the user, and the changes for the store. Pure.
 
 use std::collections::BTreeSet;
-use std::mem::discriminant;
 
 use skep_backend::state::ClusterState;
 use skep_docker_json::as_json::AsJson;
@@ -9,7 +8,7 @@ use skep_docker_json::credentials::Credentials;
 use skep_docker_json::spec::validate;
 use skep_docker_json::time::rfc3339;
 use skep_manifest::reader::is_stack_name;
-use skep_plan::{Loss, Observed, Plan, Refusal, Step, Wanted, attempted, plan, remembered};
+use skep_plan::{Loss, Observed, Plan, Refusal, Step, Wanted, plan, remembered};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::dns_label;
@@ -17,24 +16,32 @@ use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::StackChange;
 use skep_proto::model::stack::policy::Policy;
-use skep_proto::model::{FileKind, NetworkSpec, ServiceSpec, Timestamp};
+use skep_proto::model::{Config, FileKind, NetworkSpec, ServiceSpec, Timestamp};
 use skep_wire::convert::{WireForm, encode};
 
-use crate::messages::{Accepted, Answer, Base64, FileContent, Request};
-use crate::record::{Object, Spec, Target, digest};
+use crate::change::{self, Change, Object, Spec, digest};
+use crate::messages::{Accepted, Answer, Base64, Request};
 use crate::release::begin::{self, NewRelease};
 use crate::revisions::{self, History, Revision};
 use crate::{StackError, observe, one_offs};
 
-/// Services in one apply: their names must fit into its record.
+/// Services in one apply: their names must fit into its release.
 const MAX_SERVICES: usize = 10_000;
 
 pub struct Decision {
     pub answer: Answer,
-    /// In order of execution.
-    pub targets: Vec<Target>,
-    /// `None` if there is nothing to store.
-    pub release: Option<NewRelease>,
+    /// `None` if there is nothing to write.
+    pub apply: Option<Apply>,
+}
+
+pub struct Apply {
+    pub release: NewRelease,
+    /// `None` if the files are those of the last revision.
+    pub revision: Option<Revision>,
+    /// In an order that works.
+    pub changes: Vec<Change>,
+    /// Removals of the secrets and configs that only the revisions needed which it displaces.
+    pub unneeded: Vec<Change>,
 }
 
 /// What the steps before the plan have to say.
@@ -87,7 +94,7 @@ pub fn decide(
 ) -> Result<Decision, StackError> {
     let wanted = &request.wanted;
     let mut history = History::of(state, &wanted.name)?;
-    let mut observed = observe::observe(state, wanted, &request.contents, &history);
+    let observed = observe::observe(state, wanted, &request.contents, &history);
     let mut plan = plan(wanted, &observed, request.how);
     let networks = remarks.networks.into_iter();
     plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
@@ -104,77 +111,90 @@ pub fn decide(
     plan.notes.extend(crate::protection::note(wanted, &remarks.change, state)?);
     plan.notes.extend(crate::protection::failed_restore(&wanted.name, state));
     one_offs::complete(&mut plan, wanted, &observed, state);
-    let warnings = crate::admission::check(&mut plan, request, state);
-    let mut answer =
-        Answer { plan: plan.report(), text: plan.to_string(), doubts: plan.doubts.clone(), ..Answer::default() };
-    answer.refusals = [observe::missing(state, wanted, &plan), plan.refusals.clone()].concat();
-    answer.allowances = plan.allowances.clone();
-    answer.warnings = [warnings, crate::pods::hidden_services(state, wanted)].concat();
-    let mut changes = Vec::new();
+    let mut warnings = crate::admission::check(&mut plan, wanted, state);
+    let (mut changes, mut invalid) = (Vec::new(), Vec::new());
     for step in &plan.steps {
-        match target(step, request, state) {
-            (name, Ok(object)) => changes.push((name, object)),
-            (name, Err(message)) => answer.refusals.push(Refusal { about: name.clone(), message }),
+        match change_for(step, request, state) {
+            (name, Ok(object)) => changes.push(Change::new(name, object)),
+            (name, Err(message)) => invalid.push(Refusal { about: name.clone(), message }),
         }
     }
+    let completed =
+        request.completed.clone().unwrap_or_else(|| one_offs::restored_one_offs(wanted, &history.revisions));
+    crate::order::prepare(&mut changes, wanted.is_rollback, &completed);
+    let missing = observe::missing(state, wanted, &plan);
+    // A trial would only show the consequences of these refusals.
+    if missing.is_empty() && invalid.is_empty() {
+        warnings.extend(crate::admission::try_out(&mut changes, &mut plan, wanted, state));
+    }
+    let mut answer = Answer {
+        plan: plan.report(),
+        text: plan.to_string(),
+        refusals: [missing, plan.refusals.clone(), invalid].concat(),
+        allowances: plan.allowances.clone(),
+        doubts: plan.doubts.clone(),
+        warnings: [warnings, crate::pods::hidden_services(state, wanted)].concat(),
+        ..Answer::default()
+    };
     answer.refusals.extend(crate::consent::missing(&plan.losses, request));
-    let stack = state.stack(&wanted.name).map_err(|error| StackError::Invalid(error.to_string()))?;
+    let stack = state.stack(&wanted.name)?;
     if request.dry_run || !answer.refusals.is_empty() || (request.stop_at_doubts && !plan.doubts.is_empty()) {
-        return Ok(Decision { answer, targets: Vec::new(), release: None });
+        return Ok(Decision { answer, apply: None });
     }
     if history.last_number() != request.last_revision {
         return Err(StackError::Conflict(wanted.name.clone()));
     }
-    let mut targets = Targets::default();
     if state.managers_support(Feature::Stacks) && stack.clone().with(remarks.change.clone()) != stack {
-        targets.push(&wanted.name, Object::Stack(Box::new(remarks.change)));
+        changes.insert(0, Change::new(&wanted.name, Object::Stack(Box::new(remarks.change))));
     }
-    let attempt = if plan.is_empty() { Vec::new() } else { history.pack_attempt(attempted(wanted, &plan, &observed)) };
-    let mut obsolete: Vec<(String, String)> =
-        history.attempt_configs().map(|config| (config.spec.annotations.name.clone(), config.id.to_string())).collect();
-    if !attempt.is_empty() {
-        let own = attempt.iter().map(|(name, _)| (name.clone(), String::new())).collect();
-        targets.add_configs(attempt);
-        // The new attempt contains the earlier ones.
-        targets.remove_configs(std::mem::replace(&mut obsolete, own));
-    }
-    changes.into_iter().for_each(|(name, object)| targets.push(name, object));
-    let completed =
-        request.completed.clone().unwrap_or_else(|| one_offs::restored_one_offs(wanted, &history.revisions));
-    crate::order::prepare(&mut targets.all, wanted.is_rollback, &completed);
+    changes.extend(history.attempt_configs().map(|config| removal(config)));
     let whole = remembered(wanted, &plan, &observed);
     // The same files again succeed only when their release does. Retries share a revision, or they would displace the
     // good ones.
     let last = history.last().filter(|last| revisions::are_same(&last.wanted, &whole));
     let mut accepted = awaited(wanted, &plan, last, state);
     accepted.awaited.retain(|name| one_offs::gets_tasks(name, &plan, &completed, state));
-    match last.filter(|last| plan.is_empty() || last.failed) {
-        Some(same) => {
-            accepted.revision = same.number;
-            targets.remove_configs(obsolete);
-        }
-        None => {
-            accepted.revision = history.next_number();
-            let (at, source, summary) = (rfc3339(now), request.source.clone(), plan.summary());
-            let revision =
-                Revision { number: accepted.revision, at, source, summary, wanted: whole, ..Revision::default() };
-            let revision = Revision {
-                completed_before: one_offs::completed(history.last(), state),
-                author: remarks.author,
-                ..revision
-            };
-            targets.add_configs(revisions::pack(&revision));
-            targets.remove_configs(obsolete);
-            targets.make_room(revision, &mut history, &mut observed, request);
-        }
+    let same = last.filter(|last| plan.is_empty() || last.failed).map(|last| last.number);
+    let number = begin::Number::of(state, &wanted.name, &history, same);
+    accepted.revision = number.revision;
+    let revision = (Some(number.revision) != same).then(|| Revision {
+        number: number.revision,
+        at: rfc3339(now),
+        source: request.source.clone(),
+        author: remarks.author,
+        summary: plan.summary(),
+        wanted: whole,
+        completed_before: one_offs::completed(history.last(), state),
+        ..Revision::default()
+    });
+    let mut unneeded = Vec::new();
+    if let Some(revision) = &revision {
+        let displaced = history.push(revision.clone());
+        changes.extend(displaced.iter().map(|config| removal(config)));
+        unneeded = if displaced.is_empty() { unneeded } else { unneeded_files(request, &history, observed) };
     }
-    if targets.all.is_empty() {
-        accepted.release = begin::running(state, &wanted.name, accepted.revision);
-    }
-    let is_new = !targets.all.is_empty() || (accepted.release.is_none() && !accepted.awaited.is_empty());
-    let release = is_new.then(|| NewRelease::of(request, &plan, &accepted, remarks.takeover, state, now));
+    let writes = !changes.is_empty() || revision.is_some();
+    accepted.release = if writes { None } else { begin::running(state, &wanted.name, accepted.revision) };
+    let apply = (writes || (accepted.release.is_none() && !accepted.awaited.is_empty())).then(|| {
+        let release = NewRelease::of(request, &plan, (&accepted, number), remarks.takeover, state, now);
+        Apply { release, revision, changes, unneeded }
+    });
     answer.accepted = Some(accepted);
-    Ok(Decision { answer, targets: targets.all, release })
+    Ok(Decision { answer, apply })
+}
+
+fn removal(config: &Config) -> Change {
+    Change::new(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()))
+}
+
+/// The removals of secrets and configs that the plan would have if it had been made with `history`.
+fn unneeded_files(request: &Request, history: &History, observed: Observed) -> Vec<Change> {
+    let steps = plan(&request.wanted, &Observed { held: observe::held(history), ..observed }, request.how).steps;
+    let removal = |step| match step {
+        Step::RemoveFile { kind, name, id } => Some(Change::new(name, Object::NoFile(kind, id))),
+        _ => None,
+    };
+    steps.into_iter().filter_map(removal).collect()
 }
 
 /// Whether the service will listen on the same ports as now. Its tasks may be replaced for a port of their node alone.
@@ -204,7 +224,7 @@ fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn Cl
 }
 
 /// The name of a step's object, and how it is to be.
-pub fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&'a String, Result<Object, String>) {
+fn change_for<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -> (&'a String, Result<Object, String>) {
     match step {
         Step::MakeNetwork { name, spec } => {
             let checked = NetworkSpec::from_json(spec.to_json()).map_err(|why| format!("the network {name}: {why}"));
@@ -214,9 +234,8 @@ pub fn target<'a>(step: &'a Step, request: &Request, state: &dyn ClusterState) -
         Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
             let present = state.service_named(name);
             let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
-            let successors = present.map(|present| crate::record::successors(&present)).unwrap_or_default();
+            let successors = present.map(|present| change::successors(&present)).unwrap_or_default();
             let spec = service(spec, request).map_err(|why| format!("the service {name}: {why}"));
-            let spec = spec.map(|spec| crate::admission::for_any_leader(spec, state));
             (name, spec.map(|spec| Object::Service { spec: Box::new(Spec(spec)), replaces, successors }))
         }
         Step::SetNamespace { name, pods, .. } => {
@@ -254,52 +273,5 @@ fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, String>
             Err(format!("its spec has {bytes} bytes: put large data into a config"))
         }
         _ => Ok(spec),
-    }
-}
-
-#[derive(Default)]
-pub struct Targets {
-    pub all: Vec<Target>,
-    phase: usize,
-}
-
-impl Targets {
-    /// Each kind of change begins a phase.
-    pub fn push(&mut self, name: &str, wanted: Object) {
-        if self.all.last().is_some_and(|last| discriminant(&last.wanted) != discriminant(&wanted)) {
-            self.phase += 1;
-        }
-        self.all.push(Target { phase: self.phase, name: name.to_owned(), wanted, restore: None });
-    }
-
-    /// Creates configs in a phase of their own.
-    fn add_configs(&mut self, configs: Vec<(String, FileContent)>) {
-        self.phase += 1;
-        configs.into_iter().for_each(|(name, content)| self.push(&name, Object::File(FileKind::Config, content)));
-        self.phase += 1;
-    }
-
-    /// Removes configs, given by name and id, after all earlier targets are reached.
-    fn remove_configs(&mut self, configs: Vec<(String, String)>) {
-        self.phase += 1;
-        configs.into_iter().for_each(|(name, id)| self.push(&name, Object::NoFile(FileKind::Config, id)));
-    }
-
-    /// Removes the oldest revisions for a new one, with the secrets and configs that only they needed.
-    fn make_room(&mut self, revision: Revision, history: &mut History, observed: &mut Observed, request: &Request) {
-        let dropped = history.push(revision);
-        for config in &dropped {
-            self.push(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()));
-        }
-        if dropped.is_empty() {
-            return;
-        }
-        observed.held = observe::held(history);
-        // Those that the plan has removed by then are no step.
-        for step in plan(&request.wanted, observed, request.how).steps {
-            if let Step::RemoveFile { kind, name, id } = step {
-                self.push(&name, Object::NoFile(kind, id));
-            }
-        }
     }
 }

@@ -11,8 +11,8 @@ use skep_proto::labels::REVISION_LABEL;
 use skep_proto::model::{ServiceSpec, sent_files};
 use skep_proto::reference::full_image;
 
-use crate::record::{Object, Target};
-use crate::revisions::{self, History};
+use crate::decide::Apply;
+use crate::revisions::History;
 use crate::{Request, Revision};
 
 /// The images of all revisions of all stacks. One that cannot be read cannot be returned to either.
@@ -54,23 +54,18 @@ impl Revision {
     }
 }
 
-/// Adds to the revision among `targets` the digests that the services have after them.
-pub fn record(targets: &mut Vec<Target>, state: &dyn ClusterState) {
+/// Adds to the revision of an apply the digests that its services have afterwards.
+pub fn record(apply: &mut Apply, state: &dyn ClusterState) {
+    let Some(revision) = &mut apply.revision else { return };
     let pinned = |spec: &ServiceSpec| Vec::from_iter(spec.task.containers.iter().map(|own| own.image.clone()));
-    let written = targets.iter().filter_map(|target| match &target.wanted {
-        Object::Service { spec, .. } => Some((target.name.clone(), pinned(&spec.0))),
-        _ => None,
-    });
-    let mut written = BTreeMap::from_iter(written);
-    revisions::change_stored(targets, |revision| {
-        let named = revision.wanted.images();
-        for name in revision.wanted.services.keys() {
-            let present = || state.service_named(name).map(|service| pinned(&service.spec));
-            let mut images = written.remove(name).or_else(present).unwrap_or_default();
-            images.retain(|image| image.contains('@') && !named.contains(image));
-            revision.images.extend((!images.is_empty()).then(|| (name.clone(), images)));
-        }
-    });
+    let written = BTreeMap::from_iter(apply.changes.iter().filter_map(|one| Some((&one.name, one.service()?))));
+    let named = revision.wanted.images();
+    for name in revision.wanted.services.keys() {
+        let present = || state.service_named(name).map(|service| pinned(&service.spec));
+        let mut images = written.get(name).map(|spec| pinned(spec)).or_else(present).unwrap_or_default();
+        images.retain(|image| image.contains('@') && !named.contains(image));
+        revision.images.extend((!images.is_empty()).then(|| (name.clone(), images)));
+    }
 }
 
 /// Refusals for the services of a rollback whose images neither a node nor a registry has.

@@ -1,14 +1,16 @@
-//! Applies of stacks: a manager decides and stores what is wanted, and the leader makes it so.
+//! Applies of stacks: a manager decides what changes and writes it, and the leader judges the release.
 //!
 //! ```text
-//! skep apply, dashboard -> stacks.rs -> decide.rs -> record.rs: documents in the store
-//!                                                    planner.rs: documents -> services; the leader runs it
+//! skep apply, dashboard -> stacks.rs -> decide.rs -> transactions.rs: release, revision and services in the store
+//!                                                    planner.rs: verdict and undo; the leader runs it
 //! ```
 
 mod admission;
+mod change;
 mod consent;
 mod credentials;
 mod decide;
+mod earlier;
 pub mod files;
 pub mod follow;
 pub mod inventory;
@@ -26,7 +28,6 @@ mod planner;
 mod pods;
 pub mod protection;
 mod pulls;
-mod record;
 pub mod release;
 mod revisions;
 pub mod sealed;
@@ -38,6 +39,7 @@ mod takeover;
 mod testing;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod unattended;
 #[cfg(test)]
 mod variable_tests;
@@ -50,7 +52,7 @@ use skep_proto::model::stack::rights;
 pub use life_cycles::with_swarm_life_cycle;
 pub use limit::StackLimit;
 pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
-pub use planner::Applies;
+pub use planner::Releases;
 pub use revisions::Revision;
 pub use skep_manifest::export::Exported;
 pub use skep_manifest::kube::known::StackContext;

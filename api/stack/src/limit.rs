@@ -26,8 +26,8 @@ use skep_proto::reference::{Parts, full_image, without_digest};
 use skep_proto::settings::{self, Setting, mistakes};
 
 use crate::admission::hosts::Hosts;
-use crate::record::{Object, Target};
-use crate::{Request, StackError, observe, revisions};
+use crate::change::{Change, Object};
+use crate::{Request, StackError, observe};
 
 /// Any other port may be that of a server on the nodes, whose connections it would take.
 const PORTS: RangeInclusive<u16> = 30000..=32767;
@@ -123,24 +123,24 @@ impl StackLimit {
     }
 
     /// They may have more than the request: what an admin has changed by hand is kept.
-    pub(crate) fn check_targets(
+    pub(crate) fn check_changes(
         &self,
         stack: &str,
-        targets: &[Target],
+        changes: &[Change],
         state: &dyn ClusterState,
     ) -> Result<(), StackError> {
-        let (scope, of_revisions) = (Scope::new(self, stack, state), revisions::config_prefix(stack));
-        let check = |Target { name, wanted, .. }: &Target| match wanted {
+        let scope = Scope::new(self, stack, state);
+        let check = |Change { name, wanted, .. }: &Change| match wanted {
             Object::Network(spec) => scope.network(name, spec),
-            Object::File(FileKind::Config, _) if name.starts_with(&of_revisions) => Ok(()),
             Object::File(kind, content) => scope.file_name(*kind, name).and(scope.own_labels(&content.labels)),
             Object::Service { spec, .. } => scope.service(&spec.0),
             Object::Namespace(_) | Object::NoNamespace {} => Err(format!("the namespace {name}")),
+            Object::Document(_) | Object::NoDocument => Err(format!("the document {name}")),
             Object::Stack(change) => crate::protection::check_limited(state, stack, change, self.approved.is_some()),
             // A plan removes only objects with the stack's label.
             Object::NoService(_) | Object::NoNetwork(_) | Object::NoFile(..) => Ok(()),
         };
-        scope.conclude(targets.iter().try_for_each(check).map_err(|what| format!("{what}, which an admin has set")))
+        scope.conclude(changes.iter().try_for_each(check).map_err(|what| format!("{what}, which an admin has set")))
     }
 }
 

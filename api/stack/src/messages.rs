@@ -181,7 +181,7 @@ pub struct Answer {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Accepted {
-    /// The number under which the apply is stored; `None` if there is nothing to do.
+    /// The number of the release that it has begun; `None` if there is nothing to do.
     pub apply: Option<u64>,
     /// The release to watch: that of the apply, or an open one of the same files. A daemon of 0.4.0 has none.
     pub release: Option<u64>,
@@ -193,7 +193,7 @@ pub struct Accepted {
     pub awaited: BTreeSet<String>,
 }
 
-/// How far the leader is with an apply.
+/// How far the writes of a release are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Progress {

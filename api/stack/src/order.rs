@@ -2,31 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::record::{Object, Restore, Target};
+use crate::change::{Change, Restore};
 
 /// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
 /// find a condition met by the other's old one.
-pub fn prepare(targets: &mut [Target], is_rollback: bool, completed: &BTreeSet<String>) {
-    for phase in targets.chunk_by_mut(|a, b| a.phase == b.phase) {
-        if !matches!(phase[0].wanted, Object::Service { .. }) {
-            continue;
-        }
+pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<String>) {
+    for services in changes.chunk_by_mut(Change::is_like).filter(|alike| alike[0].service().is_some()) {
         let depths =
-            depths(BTreeMap::from_iter(phase.iter().map(|target| (target.name.clone(), dependencies(target)))));
-        phase.sort_by_key(|target| depths.get(&target.name).copied().unwrap_or(usize::MAX));
-        if !is_rollback {
-            continue;
-        }
-        for target in phase.iter_mut() {
-            target.restore = Some(Restore { has_completed: completed.contains(&target.name) });
+            depths(services.iter().map(|one| (one.name.clone(), one.dependencies().cloned().collect())).collect());
+        services.sort_by_key(|one| depths.get(&one.name).copied().unwrap_or(usize::MAX));
+        for one in services.iter_mut().filter(|_| is_rollback) {
+            one.restore = Some(Restore { has_completed: completed.contains(&one.name) });
         }
     }
-}
-
-/// The names of the services that a target's service depends on.
-pub fn dependencies(target: &Target) -> Vec<String> {
-    let Object::Service { spec, .. } = &target.wanted else { return Vec::new() };
-    spec.0.dependencies().iter().map(|found| found.service.clone()).collect()
 }
 
 /// The length of the longest chain of dependencies below each service. Those in a cycle have none.

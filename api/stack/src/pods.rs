@@ -1,24 +1,24 @@
-//! The pods of a stack: what the reader of manifests must know of them, and the steps that add them to a namespace.
+//! The pods of a stack: what the reader of manifests must know of them, and whether their namespace has them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::ClusterState;
 use skep_manifest::kube::known::{Model, PresentPods, StackContext};
 use skep_plan::Wanted;
 use skep_proto::labels::{DOCUMENT_LABEL, IMAGE_LABEL};
-use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
-use skep_proto::model::{ContainerSpec, Document, NetworkSpec, Service, Timestamp};
+use skep_proto::model::{ContainerSpec, Document, NetworkSpec, Service};
 
 use crate::observe::is_of;
 
 /// How long the planner of the Kubernetes API may take to include applied pods. It needs a fraction of a second.
-const INCLUSION_TIMEOUT: Duration = Duration::from_secs(60);
+pub const INCLUSION_TIMEOUT: Duration = Duration::from_secs(30);
+pub const NOT_INCLUDED: &str = "it is being deleted, or one of its documents cannot be read: see `skep doctor`";
 
 pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
     let own = state.services().into_iter().filter(|service| is_of(&service.spec.annotations, stack));
@@ -70,31 +70,9 @@ pub fn missing_network(state: &dyn ClusterState) -> Option<NetworkSpec> {
     Some(skep_manifest::kube::shared_network(skep_operations::pod_network::subnet(state)?))
 }
 
-/// How far a namespace is from having the wanted pods.
-pub enum Inclusion {
-    Write(Box<Step>),
-    /// Nodes are not sent the policies yet.
-    Pending,
-    Done,
-}
-
-pub fn inclusion(
-    state: &dyn ClusterState,
-    name: &str,
-    pods: &AppliedPods,
-    now: Timestamp,
-) -> Result<Inclusion, String> {
-    let (path, content) = (AppliedPods::path(name), pods.content());
-    let stored = state.document(&path);
-    let Some(stored) = stored.as_ref().filter(|stored| stored.content == content) else {
-        return Ok(Inclusion::Write(Box::new(Step::Put(Draft::new(stored.as_deref(), path, content)))));
-    };
+/// Whether nodes are sent the policies of the pods that were last applied to a namespace.
+pub fn is_included(state: &dyn ClusterState, name: &str) -> bool {
     let record = state.document(&Namespace::path(name)).and_then(|record| record.read::<Namespace>().ok());
-    if record.is_some_and(|record| record.applied == Some(stored.meta.version.0)) {
-        Ok(Inclusion::Done)
-    } else if now < stored.meta.updated_at.after(INCLUSION_TIMEOUT) {
-        Ok(Inclusion::Pending)
-    } else {
-        Err("it is being deleted, or one of its documents cannot be read: see `skep doctor`".to_owned())
-    }
+    let applied = state.document(&AppliedPods::path(name));
+    record.zip(applied).is_some_and(|(record, applied)| record.applied == Some(applied.meta.version.0))
 }

@@ -3,12 +3,11 @@
 //! A revision is the desired stack as compressed JSON, in as many configs as it needs. They have the stack's label, so
 //! that `docker stack rm` removes them. Clients of earlier releases read and write them too.
 //!
-//! Before its first change, an apply stores an *attempt* in the same format, and it removes that at its end. An attempt
-//! that is left records what an incomplete apply may have written. Its label is not a number, so earlier
-//! releases ignore it.
+//! An incomplete apply of an [earlier manager](crate::earlier) has left no revision, but an *attempt*: the stack as it
+//! may be now, in the same format and with the label `REVISION-COUNT`. The next apply removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufReader, Read};
+use std::io::Read;
 use std::sync::Arc;
 
 use flate2::Compression;
@@ -21,15 +20,14 @@ use skep_docker_json::as_json::AsJson;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::{STACK_LABEL, origin_key};
 use skep_plan::directives::LifeCycle;
-use skep_plan::{Fields, Wanted};
+use skep_plan::{Fields, Wanted, blend};
 use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
-use skep_proto::model::stack::release::{Release, State};
-use skep_proto::model::{Config, FileKind};
+use skep_proto::model::Config;
+use skep_proto::model::stack::release::{Cause, Release, State};
 
 use crate::StackError;
 use crate::messages::{Base64, FileContent};
 use crate::observe::is_of;
-use crate::record::{Object, Target};
 use crate::release::StoredRelease;
 
 /// Older revisions are deleted.
@@ -61,7 +59,7 @@ pub struct Revision {
     /// The state of its last release; not stored here. Revisions of 0.4.0 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<State>,
-    /// A later apply has begun and is not complete. Not stored; only the last revision can have it.
+    /// An attempt follows it. Not stored; only the last revision can have it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partly_replaced: bool,
     /// The desired stack, with secrets and configs by their names in the cluster.
@@ -126,13 +124,25 @@ impl History {
             revision.failed = state.is_bad() || (revision.failed && state.is_open());
             revision.state = Some(state.clone());
         }
+        if releases.iter().rfind(|one| one.revision == self.last_number()).is_some_and(is_partly_written) {
+            self.attempt = self.attempt.take().or_else(|| self.partly_written());
+        }
         // A later release was planned with the undo in mind, and its revision says so.
         let newest = releases.last().map(|last| last.number);
         for release in releases {
-            if let Some(failure) = release.state.failure().filter(|failure| failure.undo.apply > newest) {
-                self.attempt = self.undone(release.revision, &failure.undo.restored);
+            let undo = release.state.failure().map(|failure| &failure.undo);
+            if let Some(undo) = undo.filter(|undo| undo.is_being_written() || undo.apply > newest) {
+                self.attempt = self.undone(release.revision, &undo.restored);
             }
         }
+    }
+
+    /// The last revision, of which any part may still be as in those before it, back to one that did not fail.
+    fn partly_written(&self) -> Option<Wanted> {
+        let (last, earlier) = self.revisions.split_last()?;
+        let (mut wanted, good) = (last.wanted.clone(), earlier.iter().rposition(|one| !one.failed));
+        earlier[good.unwrap_or(0)..].iter().rev().for_each(|before| blend(&mut wanted, &before.wanted));
+        Some(wanted)
     }
 
     /// Whether it had a value only in releases that have been undone as a whole.
@@ -217,12 +227,6 @@ impl History {
         self.attempts.values().flatten()
     }
 
-    /// The configs that store the next attempt, with their names.
-    pub fn pack_attempt(&self, wanted: Wanted) -> Vec<(String, FileContent)> {
-        let count = self.attempts.keys().map(|(_, count)| count.saturating_add(1)).max().unwrap_or(1);
-        pack_as(&Revision { wanted, ..Revision::default() }, &format!("{}-{count}", self.last_number()))
-    }
-
     pub fn last(&self) -> Option<&Revision> {
         self.revisions.last()
     }
@@ -243,6 +247,10 @@ impl History {
         self.revisions.push(revision);
         dropped
     }
+}
+
+fn is_partly_written(release: &Release) -> bool {
+    release.pending > 0 || release.state.failure().is_some_and(|failure| failure.cause == Cause::Incomplete)
 }
 
 /// The numbers of a stack's revisions, without reading them.
@@ -273,30 +281,6 @@ fn unpack(configs: &[Arc<Config>]) -> Result<Option<Revision>, serde_json::Error
 
 /// The configs that store a revision, with their names.
 pub fn pack(revision: &Revision) -> Vec<(String, FileContent)> {
-    pack_as(revision, &revision.number.to_string())
-}
-
-/// Changes the revision that `targets` store, if they store one.
-pub fn change_stored(targets: &mut Vec<Target>, change: impl FnOnce(&mut Revision)) {
-    fn part(target: &Target) -> Option<&[u8]> {
-        let Object::File(_, content) = &target.wanted else { return None };
-        content.labels.get(REVISION_LABEL)?.parse::<u64>().ok().map(|_| &content.data.0[..])
-    }
-    // They follow each other, after the files of the user.
-    let Some(last) = targets.iter().rposition(|target| part(target).is_some()) else { return };
-    let phase = targets[last].phase;
-    let first = targets.partition_point(|target| target.phase < phase);
-    let packed = Vec::from_iter(targets[first..=last].iter().filter_map(part)).concat();
-    let Ok(mut revision) = serde_json::from_reader(BufReader::new(GzDecoder::new(&packed[..]).take(MAX_BYTES))) else {
-        return;
-    };
-    change(&mut revision);
-    let target =
-        |(name, content)| Target { phase, name, wanted: Object::File(FileKind::Config, content), restore: None };
-    targets.splice(first..=last, pack(&revision).into_iter().map(target));
-}
-
-fn pack_as(revision: &Revision, number: &str) -> Vec<(String, FileContent)> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     let plain = serde_json::to_vec(revision).expect("a revision has no key that is not text");
     let packed = std::io::Write::write_all(&mut encoder, &plain).and_then(|()| encoder.finish());
@@ -305,16 +289,19 @@ fn pack_as(revision: &Revision, number: &str) -> Vec<(String, FileContent)> {
     let config = |(part, index): (&[u8], usize)| {
         let labels = [
             (STACK_LABEL, stack.clone()),
-            (REVISION_LABEL, number.to_owned()),
+            (REVISION_LABEL, revision.number.to_string()),
             (PART_LABEL, format!("{index}/{total}")),
         ];
         let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
-        (config_name(stack, number, index), FileContent { labels, template_driver: None, data: Base64(part.to_vec()) })
+        (
+            config_name(stack, revision.number, index),
+            FileContent { labels, template_driver: None, data: Base64(part.to_vec()) },
+        )
     };
     packed.chunks(PART_BYTES).zip(1..).map(config).collect()
 }
 
-pub fn config_name(stack: &str, number: impl std::fmt::Display, part: usize) -> String {
+pub fn config_name(stack: &str, number: u64, part: usize) -> String {
     format!("{}{number}.{part}", config_prefix(stack))
 }
 
@@ -365,7 +352,7 @@ fn canonical_services(wanted: &Wanted) -> BTreeMap<&String, Fields> {
 mod tests {
     use serde_json::json;
     use skep_plan::FileWanted;
-    use skep_proto::model::{Annotations, ConfigId, ConfigSpec, Meta};
+    use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, Meta};
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use skep_backend::control::Resolve;
 use skep_backend::stacks::Step;
 use skep_backend::state::{ClusterState, Followed};
@@ -23,23 +23,21 @@ use skep_proto::model::NodeId;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Release, State};
 
+use crate::change::{Change, Object};
 use crate::decide::{self, Decision, Remarks};
 use crate::pins::OpenImages;
-use crate::record::{Apply, Object, Record, Stage, Target};
-use crate::release::begin::NewRelease;
 use crate::release::{self, ReleaseStatus, StoredRelease};
 use crate::revisions::{self, History};
 use crate::storage::Resolver;
+use crate::transactions::Transactions;
 use crate::unattended::Shortfall;
 use crate::{
-    Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, files,
+    Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, earlier, files,
     kept_images, networks, observe,
 };
 
 /// Services whose images are looked up at a time.
 const PARALLEL_PINS: usize = 16;
-/// Documents that are written at a time. Managers put many into one entry of the log.
-const PARALLEL_WRITES: usize = 64;
 
 /// The stacks of the cluster, as one manager serves them.
 pub struct Stacks {
@@ -78,10 +76,10 @@ impl Stacks {
         Self { limit, ..self }
     }
 
-    /// Returns the plan, and unless the request or a refusal says otherwise, stores it for the leader.
+    /// Returns the plan, and unless the request or a refusal says otherwise, writes it.
     ///
     /// # Cancel safety
-    /// The apply is stored as a whole or not at all.
+    /// Once the apply is being written, it continues without its caller.
     pub async fn apply(&self, request: Request) -> Result<Answer, StackError> {
         let stack = &request.wanted.name;
         if !request.dry_run && self.documents.state().points(stack).is_ok_and(|points| points.is_restoring()) {
@@ -96,7 +94,7 @@ impl Stacks {
     /// The same during a restore.
     #[boxed]
     pub(crate) async fn apply_now(&self, request: Request) -> Result<Answer, StackError> {
-        let (stack, limit) = (request.wanted.name.clone(), self.limit.clone());
+        let limit = self.limit.clone();
         let (mut request, open, sealed) = self
             .compute(move |state| {
                 let mut request = request;
@@ -136,7 +134,7 @@ impl Stacks {
         }
         warnings.append(&mut remarks.warnings);
         let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
-        let (services, now) = (request.wanted.services.keys().cloned().collect(), self.documents.state().now());
+        let now = self.documents.state().now();
         let is_compose = request.wanted.has(Dialect::Compose);
         if is_compose
             && !request.how.force
@@ -146,23 +144,24 @@ impl Stacks {
         }
         let (limit, containers) = (self.limit.clone(), remarks.takeover.clone());
         shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
-        let (Decision { mut answer, mut targets, release }, index) = self
+        let Decision { mut answer, apply } = self
             .compute(move |state| {
-                if !request.dry_run {
-                    next_number(state, &request.wanted.name, state.index())?;
+                let stack = &request.wanted.name;
+                if !request.dry_run && release::is_changing(state, stack) {
+                    return Err(StackError::Conflict(stack.clone()));
                 }
                 let decision = decide::decide(&request, remarks, state, now)?;
-                if let Some(limit) = &limit {
-                    limit.check_targets(&request.wanted.name, &decision.targets, state)?;
+                if let (Some(limit), Some(apply)) = (&limit, &decision.apply) {
+                    limit.check_changes(stack, &apply.changes, state)?;
                 }
-                Ok((decision, state.index()))
+                Ok(decision)
             })
             .await?;
         answer.refusals.extend(missing);
         answer.warnings.extend(warnings);
         attached.add_to(&mut answer);
         shortfall.add_to(&mut answer);
-        let (Some(mut release), Some(_)) = (release, &answer.accepted) else {
+        let (Some(mut apply), Some(_)) = (apply, &answer.accepted) else {
             if answer.accepted.is_some() {
                 answer.warnings.extend(takeover.await);
             }
@@ -170,25 +169,21 @@ impl Stacks {
         };
         check_managers(&*self.documents.state(), self.node)?;
         if resolve != ResolveImage::Never {
-            answer.warnings.extend(self.pin(&mut targets).await);
+            answer.warnings.extend(self.pin(&mut apply.changes).await);
         }
         if is_compose && let Some(surveys) = self.surveys.as_deref() {
-            release::ports::record(surveys, &*self.documents.state(), &containers, &mut targets).await;
+            release::ports::record(surveys, &*self.documents.state(), &containers, &mut apply.changes).await;
         }
-        let recorded = self.compute(move |state| {
-            kept_images::record(&mut targets, state);
-            Ok(targets)
+        let mut services = apply.changes.iter().filter_map(Change::service);
+        answer.warnings.extend(services.find_map(|spec| skep_backend::gateway::terms(spec, &*self.documents.state())));
+        apply.release.describe(&answer, author);
+        let packed = self.compute(move |state| {
+            kept_images::record(&mut apply, state);
+            Ok(Transactions::of(apply, state))
         });
-        let targets = recorded.await?;
-        answer.warnings.extend(targets.iter().find_map(|target| {
-            let Object::Service { spec, .. } = &target.wanted else { return None };
-            skep_backend::gateway::terms(&spec.0, &*self.documents.state())
-        }));
-        release.describe(&answer, author.clone());
-        let record = Record { stage: Stage::Storing, author, targets: targets.len(), services, ..Record::default() };
-        let storing = store(Arc::clone(&self.documents), stack, index, record, targets, release);
-        let storing = skep_io::task::spawn(async { Ok::<_, StackError>((storing.await?, takeover.await)) });
-        let (number, unstopped) = storing.await.map_err(internal)??;
+        let writing = packed.await?.run(Arc::clone(&self.documents), self.workers);
+        let writing = skep_io::task::spawn(async { Ok::<_, StackError>((writing.await?, takeover.await)) });
+        let (number, unstopped) = writing.await.map_err(internal)??;
         answer.warnings.extend(unstopped);
         answer
             .accepted
@@ -233,12 +228,12 @@ impl Stacks {
         if request.wanted.is_rollback { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
     }
 
-    /// Pins the images of new and changed services, here and not on the leader: what a name stands for depends on the
-    /// node that the user works on. Returns warnings.
-    async fn pin(&self, targets: &mut [Target]) -> Vec<String> {
+    /// Pins the images of new and changed services. What a name stands for depends on the node that the user works on.
+    /// Returns warnings.
+    async fn pin(&self, changes: &mut [Change]) -> Vec<String> {
         let Some(backend) = &self.backend else { return Vec::new() };
         let mut searches = Vec::new();
-        for Target { name, wanted, .. } in targets {
+        for Change { name, wanted, .. } in changes {
             if let Object::Service { spec, replaces, .. } = wanted {
                 let changed = replaces.is_some().then_some(name.as_str());
                 searches.push(backend.pin_images(&mut spec.0, changed, Resolve::Changed));
@@ -257,22 +252,16 @@ impl Stacks {
         number: Option<u64>,
         wait: Duration,
     ) -> Result<Option<Progress>, StackError> {
-        let find = |state: &dyn ClusterState, number: Option<u64>| {
-            Apply::all(state, stack).into_iter().rfind(|apply| number.is_none_or(|number| apply.number == number))
-        };
-        let Some(mut apply) = find(&*self.documents.current_state().await?, number) else { return Ok(None) };
-        let Followed { mut state, changes } = self.documents.follow();
-        let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(wait)));
-        loop {
-            match state.document(&apply.document.path) {
-                Some(document) if document.meta.version != apply.document.meta.version => apply = Apply::read(document),
-                _ => {}
-            }
-            match if apply.is_open() { changes.next().await } else { None } {
-                Some(change) => state = change.state,
-                None => return Ok(Some(apply.progress(&*state))),
-            }
+        let mut progress = release::progress(&*self.documents.current_state().await?, stack, number);
+        let Followed { state, changes } = self.documents.follow();
+        let states = stream::iter([state]).chain(changes.map(|change| change.state));
+        let mut states = std::pin::pin!(states.take_until(tokio::time::sleep(wait)));
+        while let Some(open) = progress.as_ref().filter(|progress| !progress.has_ended)
+            && let Some(state) = states.next().await
+        {
+            progress = release::progress(&*state, stack, Some(open.apply));
         }
+        Ok(progress)
     }
 
     /// The releases that are kept, oldest first.
@@ -289,15 +278,15 @@ impl Stacks {
             let document = state.document(&Release::path(&stack, number)).ok_or_else(missing)?;
             let release = document.read().map_err(|error| StackError::Invalid(error.to_string()))?;
             // A leader of 0.4.0 gives no verdict, so during an upgrade this manager takes its steps.
-            let steps =
-                if state.managers_support(Feature::Stacks) { Vec::new() } else { release::plan(state, &stack, now).0 };
+            let is_judged = state.managers_support(Feature::Stacks) || earlier::is_applying(state, &stack);
+            let steps = if is_judged { Vec::new() } else { release::plan(state, &stack, now).0 };
             Ok((ReleaseStatus::of(state, &StoredRelease { document, release }, now), steps))
         });
         let (mut status, steps) = read.await?;
         if let (State::Succeeded, Some(surveys)) = (&status.state, self.surveys.as_deref()) {
             release::ports::note_dead_routes(surveys, &*self.documents.state(), &mut status.services).await;
         }
-        if let Some(Step::Put(draft)) = steps.into_iter().next() {
+        if let Some(Step::Put(draft)) = steps.into_iter().next().map(|action| action.step) {
             match self.documents.put_document(draft.into_document()).await {
                 Ok(_) | Err(ControlError::OutOfSequence) => {}
                 Err(error) => return Err(error.into()),
@@ -306,22 +295,17 @@ impl Stacks {
         Ok(status)
     }
 
-    /// Stops the apply that is in progress. Once this returns, it changes nothing more.
+    /// Stops the apply or the undo that is being written. Once this returns, it changes nothing more.
     pub async fn cancel(&self, stack: &str) -> Result<(), StackError> {
         loop {
-            let state = self.documents.current_state().await?;
-            let Some(apply) = Apply::all(&*state, stack).into_iter().find(Apply::is_open) else { return Ok(()) };
-            let targets = apply.targets(&*state);
-            match self.documents.put_document(apply.end(Some(CANCELLED)).into_document()).await {
-                Err(ControlError::OutOfSequence) => continue,
-                ended => drop(ended?),
+            let steps = release::cancel(&*self.documents.current_state().await?, stack);
+            if steps.is_empty() {
+                return Ok(());
             }
-            // Steps that the leader has planned already are refused without their targets.
-            let removals: Vec<_> =
-                targets.iter().map(|t| self.documents.remove_document(t.id, t.meta.version)).collect();
-            let mut results: Vec<_> = stream::iter(removals).buffer_unordered(PARALLEL_WRITES).collect().await;
-            results.retain(|result| !matches!(result, Err(ControlError::NotFound { .. })));
-            return Ok(results.into_iter().collect::<Result<(), _>>()?);
+            match self.documents.transact(steps).await {
+                Ok(()) | Err(ControlError::OutOfSequence | ControlError::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 
@@ -395,46 +379,7 @@ impl Stacks {
     }
 }
 
-/// Writes the record, the targets and the release, and then the record again, which starts the apply. Returns its number.
-async fn store(
-    control: Arc<dyn Documents>,
-    stack: String,
-    decided_at: u64,
-    record: Record,
-    targets: Vec<Target>,
-    release: NewRelease,
-) -> Result<u64, StackError> {
-    let number = next_number(&*control.current_state().await?, &stack, decided_at)?;
-    let mut apply = match control.put_document(Apply::create(&stack, number, &record).into_document()).await {
-        Err(ControlError::NameConflict(_)) => return Err(StackError::Conflict(stack)),
-        stored => Apply::read(stored?),
-    };
-    let drafts = targets.into_iter().enumerate().map(|(position, target)| apply.target(position, &target));
-    let writes = Vec::from_iter(
-        drafts.chain(release.drafts(&stack, number)).map(|draft| control.put_document(draft.into_document())),
-    );
-    if let Err(error) = stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<Vec<_>>().await {
-        // If this fails too, the leader ends it after a while.
-        let _ = control.put_document(apply.abandon().into_document()).await;
-        return Err(error.into());
-    }
-    apply.record.stage = Stage::Running;
-    match control.put_document(apply.draft().into_document()).await {
-        Err(ControlError::OutOfSequence) => Err(StackError::Conflict(stack)),
-        started => Ok(started.map(|_| number)?),
-    }
-}
-
-/// The number for a new apply, unless another one is in progress or has been since the Raft index `decided_at`.
-fn next_number(state: &dyn ClusterState, stack: &str, decided_at: u64) -> Result<u64, StackError> {
-    let applies = Apply::all(state, stack);
-    if applies.iter().any(|apply| apply.is_open() || apply.document.meta.version.0 > decided_at) {
-        return Err(StackError::Conflict(stack.to_owned()));
-    }
-    Ok(crate::record::next_number(state, stack))
-}
-
-/// A leader of an earlier release would leave a stored apply undone.
+/// The clients of such a manager write their changes one by one, and nothing keeps them from meeting an apply.
 fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), StackError> {
     // Such a leader may also have dropped the version that this node reported.
     let nodes: Vec<_> = state.nodes().into_iter().filter(|node| Some(node.id) != own).collect();

@@ -73,8 +73,8 @@ impl Takeover {
 }
 
 /// The part of a release that the leader's planner cannot do, since plain containers are not in the store. It repeats a
-/// stop, whose manager may have died, and starts the containers again in an undo. The undo's apply stays open until then,
-/// so no other apply starts a writer beside them.
+/// stop, whose manager may have died, and starts the containers again in an undo. The undo counts as being written until
+/// then, so no apply starts a writer beside them.
 pub async fn finish_takeovers(backend: Backend, stop: CancellationToken) {
     while stop.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
         if let Ok(control) = backend.control()

@@ -11,14 +11,14 @@ use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_plan::{How, Prune};
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Service, ServiceMode, TaskState};
+use skep_proto::model::{Service, TaskState};
 
 use crate::decide::{Decision, Remarks, decide};
-use crate::record::{Apply, Record, Stage};
 use crate::release::StoredRelease;
 use crate::revisions::History;
 use crate::takeover::Takeover;
-use crate::{Answer, Applies, Request, Revision};
+use crate::transactions::Transactions;
+use crate::{Answer, Releases, Request, Revision, StackError};
 
 pub const STACK: &str = "demo";
 
@@ -35,7 +35,7 @@ impl Cluster {
     }
 
     pub fn of(mut world: World) -> Self {
-        world.stack_planners = vec![Arc::new(Applies)];
+        world.stack_planners = vec![Arc::new(Releases)];
         Self { world, takeover: Takeover::default() }
     }
 
@@ -97,23 +97,31 @@ impl Cluster {
         History::of(&*self.state(), STACK).unwrap()
     }
 
-    /// Stores an apply, and leaves its record in `stage`.
-    pub fn store(&mut self, text: &str, stage: Stage) -> Answer {
-        self.store_request(self.request(text), stage)
+    pub fn decide(&mut self, request: &Request) -> Decision {
+        let (state, takeover) = (self.state(), std::mem::take(&mut self.takeover));
+        decide(request, Remarks { takeover, ..Remarks::default() }, &*state, state.now()).unwrap()
     }
 
-    pub fn store_request(&mut self, request: Request, stage: Stage) -> Answer {
-        let (state, stack) = (self.state(), request.wanted.name.clone());
-        let remarks = Remarks { takeover: std::mem::take(&mut self.takeover), ..Remarks::default() };
-        let Decision { answer, targets, release } = decide(&request, remarks, &*state, state.now()).unwrap();
-        let Some(release) = release else { return answer };
-        let (number, services) = (crate::record::next_number(&*state, &stack), request.wanted.services.into_keys());
-        let record = Record { stage, targets: targets.len(), services: services.collect(), ..Record::default() };
-        self.execute(Step::Put(Apply::create(&stack, number, &record)).into()).unwrap();
-        let apply = Apply::all(&*self.state(), &stack).pop().unwrap();
-        let targets = targets.iter().enumerate().map(|(position, target)| apply.target(position, target));
-        for draft in targets.chain(release.drafts(&stack, number)) {
-            self.execute(Step::Put(draft).into()).unwrap();
+    /// An apply that is decided, and not written yet.
+    pub fn prepare(&mut self, text: &str) -> Transactions {
+        Transactions::of(self.decide(&self.request(text)).apply.unwrap(), &*self.state())
+    }
+
+    /// Writes the next transaction, with at most `limit` changes. Returns whether it was the last one.
+    pub fn write(&mut self, apply: &mut Transactions, limit: usize) -> Result<bool, StackError> {
+        let next = apply.next(&*self.state(), limit)?;
+        self.execute(Step::Together(next.steps.clone()).into())?;
+        apply.note(&next);
+        Ok(next.is_last)
+    }
+
+    /// Writes an apply, before the leader has seen any of it.
+    pub fn store(&mut self, request: &Request) -> Answer {
+        let Decision { answer, apply } = self.decide(request);
+        let Some(mut apply) = apply.map(|apply| Transactions::of(apply, &*self.state())) else { return answer };
+        while !self.write(&mut apply, usize::MAX).unwrap() {}
+        for change in apply.unneeded {
+            change.step(&*self.state()).unwrap().into_iter().for_each(|step| self.execute(step.into()).unwrap());
         }
         answer
     }
@@ -122,24 +130,19 @@ impl Cluster {
         self.run(self.request(text))
     }
 
-    /// An apply of which one service fails, because another client writes it meanwhile.
-    pub fn apply_without(&mut self, name: &str, text: &str) {
-        self.store(text, Stage::Running);
-        let present = self.state().service_named(name);
-        match present {
-            Some(_) => self.change_service(name, |own| _ = own.spec.annotations.labels.insert("a".into(), "b".into())),
-            None => _ = self.world.add_service(name, ServiceMode::Replicated { replicas: 0 }, |_| {}),
+    /// An apply in several transactions, whose manager dies once it has written the service `last`.
+    pub fn apply_until(&mut self, last: &str, text: &str) {
+        let (mut apply, spec) =
+            (self.prepare(text), |own: &Self| own.state().service_named(last).map(|one| one.spec.clone()));
+        let before = spec(self);
+        while spec(self) == before {
+            assert!(!self.write(&mut apply, 1).unwrap());
         }
-        self.world.settle_stacks();
-        match present {
-            Some(before) => self.change_service(name, |own| own.spec.clone_from(&before.spec)),
-            None => self.remove_service(name),
-        }
-        self.settle();
+        self.pass(60);
     }
 
     pub fn run(&mut self, request: Request) -> Answer {
-        let answer = self.store_request(request, Stage::Running);
+        let answer = self.store(&request);
         self.settle();
         answer
     }
@@ -152,12 +155,13 @@ impl Cluster {
         self.run(Request { how: How { force: false, prune: Prune::Owned }, ..request })
     }
 
-    pub fn last(&self) -> Apply {
-        Apply::all(&*self.state(), STACK).pop().unwrap()
+    /// Of the last apply.
+    pub fn failures(&self) -> Vec<String> {
+        crate::release::progress(&*self.state(), STACK, None).unwrap().failures
     }
 
     pub fn plan(&self) -> Vec<Action> {
-        Applies.plan(&self.state(), STACK, self.world.now).actions
+        Releases.plan(&self.state(), STACK, self.world.now).actions
     }
 
     pub fn execute(&mut self, action: Action) -> Result<(), ControlError> {

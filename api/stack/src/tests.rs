@@ -1,16 +1,15 @@
 use serde_json::json;
 use skep_backend::stacks::Step;
 use skep_proto::model::document::Kind;
-use skep_proto::model::secret::SecretData;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
 use crate::StackError;
 use crate::decide::{check, decide};
-use crate::record::{Stage, all_targets};
+use crate::release::{self, StoredRelease};
 use crate::testing::{Cluster, STACK};
 
 /// Services with one image, a config and a secret.
-fn file(names: &[&str], image: &str, config: &str) -> String {
+pub fn file(names: &[&str], image: &str, config: &str) -> String {
     let service = |name: &&str| format!("{name}: {{image: '{image}', configs: [conf], secrets: [key]}}");
     let services = names.iter().map(service).collect::<Vec<_>>().join(", ");
     format!(
@@ -18,12 +17,12 @@ fn file(names: &[&str], image: &str, config: &str) -> String {
     )
 }
 
-fn images(cluster: &Cluster) -> Vec<String> {
+pub fn images(cluster: &Cluster) -> Vec<String> {
     let image = |spec: &ServiceSpec| format!("{} {}", spec.annotations.name, spec.task.containers[0].image);
     cluster.services().iter().map(|service| image(&service.spec)).collect()
 }
 
-fn revisions(cluster: &Cluster) -> Vec<u64> {
+pub fn revisions(cluster: &Cluster) -> Vec<u64> {
     cluster.history().revisions.iter().map(|revision| revision.number).collect()
 }
 
@@ -32,35 +31,60 @@ fn scale(cluster: &mut Cluster, name: &str, replicas: u64) {
 }
 
 #[test]
-fn an_apply_makes_its_objects_and_a_revision_and_keeps_no_target() {
+fn an_apply_is_one_entry_of_the_log() {
     let mut cluster = Cluster::new();
-    let text = file(&["a", "b"], "x:1", "one");
-    assert!(cluster.apply(&text).text.ends_with("stack demo: 5 to create\n"));
+    let (text, before) = (file(&["a", "b"], "x:1", "one"), cluster.state().index());
+    assert!(cluster.store(&cluster.request(&text)).text.ends_with("stack demo: 5 to create\n"));
+    assert_eq!(cluster.state().index(), before + 1);
     assert_eq!(
         (images(&cluster), revisions(&cluster)),
         (vec!["demo_a x:1".to_owned(), "demo_b x:1".to_owned()], vec![1])
     );
     assert_eq!(cluster.service("demo_a").spec.task.containers[0].secrets[0].id, cluster.state().secrets()[0].id);
-    assert_eq!(records(&cluster), 1, "only its record is left");
+    assert!([Kind::Apply, Kind::Target].iter().all(|kind| cluster.state().documents(&kind.prefix()).is_empty()));
+    cluster.settle();
     assert_eq!(cluster.apply(&text).text, "stack demo: no changes\n");
     assert_eq!(revisions(&cluster), [1]);
-    cluster.pass(24 * 3600);
-    assert_eq!(records(&cluster), 0);
 }
 
 #[test]
-fn any_leader_continues_after_any_step_and_a_deposed_one_repeats_none() {
+fn of_two_applies_that_were_decided_together_one_is_written() {
     let mut cluster = Cluster::new();
-    cluster.apply(&file(&["a", "b"], "x:1", "one"));
-    cluster.store(&file(&["b", "c"], "x:2", "two"), Stage::Running);
-    while let Some(action) = cluster.plan().pop() {
-        cluster.execute(action.clone()).unwrap();
-        assert!(action.consumes.is_empty() || cluster.execute(action).is_err());
+    let mut applies = ["x:1", "x:2"].map(|image| cluster.prepare(&file(&["a"], image, "one")));
+    let late = applies[1].next(&*cluster.state(), usize::MAX).unwrap();
+    assert!(cluster.write(&mut applies[0], usize::MAX).unwrap());
+    assert!(cluster.execute(Step::Together(late.steps).into()).is_err());
+    assert!(cluster.write(&mut applies[1], usize::MAX).is_err());
+    assert_eq!(images(&cluster), ["demo_a x:1"]);
+}
+
+#[test]
+fn a_release_has_the_number_of_its_revision() {
+    let numbers = |cluster: &Cluster| {
+        let all = StoredRelease::all(&*cluster.state(), STACK).into_iter();
+        Vec::from_iter(all.map(|one| (one.release.number, one.release.revision)))
+    };
+    let (mut cluster, bad) = (Cluster::new(), "services: {a: {image: crashes, restart: 'no', ports: ['80:80']}}");
+    cluster.apply("services: {a: {image: x, restart: always}}");
+    assert!(!cluster.apply(bad).accepted.unwrap().is_retry && cluster.apply(bad).accepted.unwrap().is_retry);
+    cluster.roll_back(None);
+    assert_eq!(numbers(&cluster), [(1, 1), (2, 2), (3, 3)]);
+    cluster.remove_services();
+    for config in cluster.state().configs() {
+        cluster.execute(Step::RemoveConfig(config.id).into()).unwrap();
     }
-    assert_eq!(
-        (images(&cluster), revisions(&cluster)),
-        (vec!["demo_b x:2".to_owned(), "demo_c x:2".to_owned()], vec![1, 2])
-    );
+    cluster.apply("services: {b: {image: x}}");
+    assert_eq!(numbers(&cluster), [(1, 1)], "a stack that was removed begins anew");
+}
+
+#[test]
+fn two_services_that_close_one_route_are_removed_together() {
+    let route = "x-route: {host: a.test, path: /admin, group: g, allow: [192.0.2.0/24]}";
+    let mut cluster = Cluster::new();
+    let text = format!("services: {{a: {{image: x, {route}}}, b: {{image: x, {route}}}, c: {{image: x}}}}");
+    assert_eq!(cluster.apply(&text).refusals, []);
+    assert_eq!(cluster.apply("services: {c: {image: x}}").refusals, []);
+    assert_eq!((images(&cluster).len(), cluster.state().documents(&Kind::ClosedRoute.prefix()).len()), (1, 1));
 }
 
 #[test]
@@ -73,19 +97,19 @@ fn what_is_changed_or_removed_by_hand_afterwards_stays_so() {
 }
 
 #[test]
-fn a_service_that_another_client_changes_meanwhile_fails_alone() {
+fn nothing_is_written_if_another_client_has_changed_a_service_meanwhile() {
     let mut cluster = Cluster::new();
     cluster.apply(&file(&["a", "b", "old"], "x:1", "one"));
     let text = file(&["a", "b"], "x:2", "one");
-    cluster.store(&text, Stage::Running);
-    scale(&mut cluster, "demo_a", 7);
-    cluster.settle();
-    assert_eq!(images(&cluster), ["demo_a x:1", "demo_b x:2", "demo_old x:1"], "nothing is removed after a failure");
-    let failure = "changing the service demo_a: another client has changed it since the plan was made";
-    assert_eq!((cluster.last().record.failures, revisions(&cluster)), (vec![failure.to_owned()], vec![1]));
+    let mut apply = cluster.prepare(&text);
+    scale(&mut cluster, "demo_b", 7);
+    let error = cluster.write(&mut apply, usize::MAX).unwrap_err().to_string();
+    assert!(error.contains("demo_b: another client has changed it since the plan was made; nothing was changed"));
+    assert_eq!(images(&cluster), ["demo_a x:1", "demo_b x:1", "demo_old x:1"]);
+    assert_eq!(revisions(&cluster), [1]);
     cluster.apply(&text);
     assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
-    assert_eq!(cluster.service("demo_a").spec.mode, ServiceMode::Replicated { replicas: 7 });
+    assert_eq!(cluster.service("demo_b").spec.mode, ServiceMode::Replicated { replicas: 7 });
 }
 
 #[test]
@@ -97,11 +121,10 @@ fn an_automatic_rollback_is_not_the_change_of_another_client() {
         let mut cluster = Cluster::new();
         cluster.apply(&file(1));
         let first = cluster.service("demo_a").spec.clone();
-        cluster.store(&file(2), Stage::Running);
-        cluster.world.settle_stacks();
-        cluster.store(&file(3), Stage::Running);
+        cluster.store(&cluster.request(&file(2)));
+        let mut apply = cluster.prepare(&file(3));
         cluster.change_service("demo_a", |own| own.spec = first);
-        cluster.world.settle_stacks();
+        assert_eq!(cluster.write(&mut apply, usize::MAX).is_ok(), action == "rollback");
         assert_eq!(images(&cluster), [image]);
     }
 }
@@ -115,77 +138,47 @@ fn autoscaling_is_not_the_change_of_another_client() {
     };
     let mut cluster = Cluster::new();
     cluster.apply(&file(1));
-    cluster.store(&file(2), Stage::Running);
+    let mut apply = cluster.prepare(&file(2));
     scale(&mut cluster, "demo_a", 7);
-    cluster.settle();
+    cluster.write(&mut apply, usize::MAX).unwrap();
     assert_eq!(images(&cluster), ["demo_a x:2"]);
 }
 
 #[test]
-fn a_service_that_the_cluster_refuses_fails_alone() {
+fn nothing_is_written_if_the_cluster_refuses_one_service() {
     let mut cluster = Cluster::new();
-    cluster.apply_without("demo_a", &file(&["a", "b"], "x:1", "one"));
-    assert_eq!(images(&cluster), ["demo_b x:1"]);
-    let failure = "creating the service demo_a: name conflicts with an existing object: service already exists";
-    assert_eq!(cluster.last().record.failures, [failure]);
-    assert!(all_targets(&*cluster.state(), STACK).is_empty() && revisions(&cluster).is_empty());
+    let mut apply = cluster.prepare(&file(&["a", "b"], "x:1", "one"));
+    cluster.world.add_service("demo_b", ServiceMode::Replicated { replicas: 0 }, |_| {});
+    assert!(cluster.write(&mut apply, usize::MAX).unwrap_err().to_string().contains("service already exists"));
+    assert!(cluster.services().len() == 1 && cluster.state().configs().is_empty());
 }
 
 #[test]
-fn an_apply_stops_when_its_stack_is_removed() {
+fn an_apply_that_is_larger_than_an_entry_of_the_log_takes_several() {
     let mut cluster = Cluster::new();
-    cluster.store(&file(&["a", "b"], "x:1", "one"), Stage::Running);
+    let configs = Vec::from_iter((0..4).map(|n| format!("c{n}: {{content: '{n}'}}"))).join(", ");
+    let mut request =
+        cluster.request(&format!("services: {{a: {{image: x, configs: [c0, c1, c2, c3]}}}}\nconfigs: {{{configs}}}"));
+    request.contents.iter_mut().flatten().for_each(|content| content.data.0.resize(900 << 10, b'x'));
+    let mut apply = crate::transactions::Transactions::of(cluster.decide(&request).apply.unwrap(), &*cluster.state());
+    assert!(!cluster.write(&mut apply, usize::MAX).unwrap());
+    cluster.pass(59);
+    assert!(release::is_changing(&*cluster.state(), STACK) && cluster.services().is_empty());
+    assert!(cluster.write(&mut apply, usize::MAX).unwrap());
+    cluster.settle();
+    assert_eq!(cluster.history().revisions[0].status(), "applied");
+}
+
+#[test]
+fn a_large_apply_stops_when_its_stack_is_removed() {
+    let mut cluster = Cluster::new();
+    let mut apply = cluster.prepare(&file(&["a", "b"], "x:1", "one"));
     while cluster.services().is_empty() {
-        cluster.execute(cluster.plan().remove(0)).unwrap();
+        cluster.write(&mut apply, 1).unwrap();
     }
     cluster.remove_services();
-    cluster.settle();
-    assert!(cluster.services().is_empty() && revisions(&cluster).is_empty());
-    assert_eq!(
-        cluster.last().record.failures,
-        ["the service demo_a was removed during the apply, which stopped there"]
-    );
-}
-
-#[test]
-fn an_apply_that_was_not_stored_completely_changes_nothing() {
-    let mut cluster = Cluster::new();
-    cluster.store(&file(&["a"], "x:1", "one"), Stage::Storing);
-    assert_eq!(cluster.plan(), []);
-    cluster.pass(60);
-    assert!(
-        !cluster.last().is_open()
-            && all_targets(&*cluster.state(), STACK).is_empty()
-            && cluster.state().networks().is_empty()
-    );
-    assert_eq!(cluster.last().record.failures, ["the apply was not stored completely; nothing was changed"]);
-}
-
-#[test]
-fn the_targets_of_the_last_release_are_read_and_written_alike() {
-    use skep_proto::model::document::Stored;
-
-    let lines = include_str!("../../../proto/testdata/documents/version-1.txt").lines();
-    let mut described = Vec::new();
-    for (path, content) in lines.filter(|line| line.starts_with("targets.")).filter_map(|line| line.split_once(' ')) {
-        let document = skep_backend::stacks::Draft::new(None, path.into(), SecretData(content.into())).into_document();
-        let target: crate::record::Target = document.read().unwrap();
-        assert_eq!(String::from_utf8_lossy(&target.content().0), content);
-        described.push(target.describe());
-    }
-    assert_eq!(described[1..3], ["creating the network site_default", "creating the service site_db"]);
-}
-
-#[test]
-fn documents_that_cannot_be_read_end_their_apply() {
-    for prefix in ["applies.skep/", "targets.skep/"] {
-        let mut cluster = Cluster::new();
-        cluster.store(&file(&["a"], "x:1", "one"), Stage::Running);
-        let path = cluster.state().documents(prefix)[0].path.clone();
-        cluster.put(&path, SecretData("{".into()));
-        cluster.settle();
-        assert!(cluster.last().record.failures[0].contains("cannot be read") && records(&cluster) == 1);
-    }
+    let error = cluster.write(&mut apply, 1).unwrap_err().to_string();
+    assert_eq!(error, "the service demo_a was removed during the apply, which stopped there");
 }
 
 #[test]
@@ -195,7 +188,6 @@ fn configs_go_with_the_last_revision_that_needs_them() {
     assert_eq!(revisions(&cluster), Vec::from_iter(3..=12));
     let files: Vec<String> = configs(&cluster).into_iter().filter(|name| !name.contains(".revision.")).collect();
     assert_eq!(files, (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
-    assert_eq!(records(&cluster), 5, "the records of the last applies");
 }
 
 #[test]
@@ -224,24 +216,20 @@ fn specs_that_no_reader_of_files_makes_are_refused() {
     }
 }
 
-/// The number of records and targets.
-fn records(cluster: &Cluster) -> usize {
-    [Kind::Apply, Kind::Target].iter().map(|kind| cluster.state().documents(&kind.prefix()).len()).sum()
-}
-
 fn configs(cluster: &Cluster) -> Vec<String> {
     let mut all = cluster.state().configs();
     all.sort_by_key(|config| config.meta.version);
     all.iter().map(|config| config.spec.annotations.name.clone()).collect()
 }
 
-/// Revisions 1 and 2, and an apply that changes `a`, creates `extra`, and fails at `b`.
+/// Revisions 1 and 2, and an apply that changes `a`, creates `added`, and does not reach `b`.
 fn half_applied() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.apply(&file(&["a", "b"], "x:1", "one"));
     cluster.apply(&file(&["a", "b"], "x:2", "one"));
-    cluster.apply_without("demo_b", &file(&["a", "b", "extra"], "x:3", "two"));
-    assert_eq!(images(&cluster), ["demo_a x:3", "demo_b x:2", "demo_extra x:3"]);
+    cluster.apply_until("demo_added", &file(&["a", "added", "b"], "x:3", "two"));
+    assert_eq!(images(&cluster), ["demo_a x:3", "demo_added x:3", "demo_b x:2"]);
+    assert_eq!(cluster.failures(), ["the manager that was writing the apply has stopped"]);
     cluster
 }
 
@@ -258,7 +246,10 @@ fn an_incomplete_apply_is_undone_by_the_earlier_files_and_by_a_rollback() {
         undo(&mut cluster);
         assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
         assert_eq!(cluster.service("demo_a").spec.mode, ServiceMode::Replicated { replicas: 7 }, "changed by hand");
-        assert_eq!(configs(&cluster), ["demo_conf", "demo.revision.1.1", "demo.revision.2.1", "demo.revision.3.1"]);
+        assert_eq!(
+            Vec::from_iter(cluster.history().revisions.iter().map(|one| one.failed)),
+            [false, false, true, false]
+        );
     }
 }
 
@@ -267,28 +258,26 @@ fn an_apply_that_is_cancelled_after_any_step_can_be_undone_or_completed() {
     let (good, bad) = (file(&["a", "b", "old"], "x:1", "one"), file(&["a", "b", "new"], "x:2", "two"));
     let mut running = Cluster::new();
     running.apply(&good);
-    running.store(&bad, Stage::Running);
-    while let Some(action) = running.plan().pop() {
+    let mut apply = running.prepare(&bad);
+    while !running.write(&mut apply, 1).unwrap() {
         for (text, expected) in [
             (&good, ["demo_a x:1", "demo_b x:1", "demo_old x:1"]),
             (&bad, ["demo_a x:2", "demo_b x:2", "demo_new x:2"]),
         ] {
             let mut cluster = running.under_new_leader();
-            cluster.execute(Step::Put(cluster.last().end(None)).into()).unwrap();
+            cluster.execute(Step::Together(release::cancel(&*cluster.state(), STACK)).into()).unwrap();
+            assert!(apply.next(&*cluster.state(), 1).is_err() && cluster.failures() == [crate::CANCELLED]);
             cluster.settle();
             assert_eq!(cluster.apply(text).plan.drift, []);
             assert_eq!(images(&cluster), expected);
-            assert_eq!(cluster.history().attempt_configs().count(), 0);
         }
-        running.execute(action).unwrap();
     }
 }
 
 #[test]
-fn incomplete_applies_add_up_and_displace_no_revision() {
+fn incomplete_applies_add_up_and_do_not_displace_the_good_revision() {
     let mut cluster = half_applied();
-    (0..12).for_each(|_| cluster.apply_without("demo_a", &file(&["a", "b"], "x:2", "one")));
-    assert_eq!((revisions(&cluster), cluster.history().attempt_configs().count()), (vec![1, 2], 1));
+    (4..16).for_each(|tag| cluster.apply_until("demo_a", &file(&["a", "b"], &format!("x:{tag}"), "one")));
     cluster.roll_back(None);
     assert_eq!(images(&cluster), ["demo_a x:2", "demo_b x:2"]);
 }
@@ -305,7 +294,7 @@ fn an_incomplete_apply_is_remembered_while_other_files_are_applied() {
 #[test]
 fn what_an_incomplete_first_apply_created_belongs_to_its_files() {
     let mut cluster = Cluster::new();
-    cluster.apply_without("demo_a", &file(&["a", "b"], "x:1", "one"));
+    cluster.apply_until("demo_a", &file(&["a", "b"], "x:1", "one"));
     cluster.apply(&file(&["c"], "x:1", "one"));
     assert_eq!(images(&cluster), ["demo_c x:1"]);
 }

@@ -1,9 +1,8 @@
-//! Settles a stack: plans, executes the steps, and plans again. The leader, a dry run and the tests all use [`settle`],
-//! and differ only in the [`Executor`].
+//! Settles a stack: plans, executes the steps, and plans again. The leader and the tests both use [`settle`], and
+//! differ only in the [`Executor`].
 
 use std::mem::discriminant;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -30,12 +29,7 @@ pub trait Executor {
     fn report(&mut self, failures: Vec<Failure>) -> impl Future<Output = Vec<Action>>;
 
     /// Executes steps that do not depend on each other, in any order. Returns the outcome of each.
-    fn execute(
-        &mut self,
-        actions: Vec<Action>,
-        resolve: Resolve,
-        author: Option<Arc<str>>,
-    ) -> impl Future<Output = Vec<Result<(), Failure>>>;
+    fn execute(&mut self, actions: Vec<Action>, resolve: Resolve) -> impl Future<Output = Vec<Result<(), Failure>>>;
 }
 
 /// Plans and executes while that makes progress. Returns when to plan again without a change.
@@ -86,7 +80,7 @@ async fn report(executor: &mut impl Executor, failures: Vec<Failure>) {
 
 /// Fails if no step succeeds, with the refusals that another attempt would get too.
 async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Vec<Failure>> {
-    let StackPlan { actions, resolve, author, .. } = plan;
+    let StackPlan { actions, resolve, .. } = plan;
     let (mut has_progress, mut failures) = (false, Vec::new());
     let mut actions = actions.into_iter().peekable();
     while let Some(first) = actions.next() {
@@ -94,7 +88,7 @@ async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Ve
         while let Some(next) = actions.next_if(|next| are_independent(&together[0].step, &next.step)) {
             together.push(next);
         }
-        for outcome in executor.execute(together, resolve, author.clone()).await {
+        for outcome in executor.execute(together, resolve).await {
             has_progress |= outcome.is_ok();
             failures.extend(outcome.err().filter(|failure| !is_transient(&failure.error)));
         }

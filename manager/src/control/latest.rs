@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use skep_backend::control::ControlError;
 
 use super::{from_proposal, refusal};
-use crate::store::{Group, Outcome, Propose, State};
+use crate::store::{Group, Outcome, Propose, Refusal, State};
 
 /// Attempts while others change the object. Each failure means that another client succeeded.
 const TRIES: usize = 20;
@@ -32,11 +32,14 @@ pub async fn commit<'a>(
         let Some(group) = make(&state)? else { return Ok(()) };
         match proposer.propose(group).await.map_err(from_proposal)? {
             Outcome::Applied { .. } => return Ok(()),
-            Outcome::Refused(refused) => match refusal::to_control_error(refused) {
-                ControlError::OutOfSequence => {}
-                other => return Err(other),
-            },
+            Outcome::Refused(refused) if came_second(&refused) => {}
+            Outcome::Refused(refused) => return Err(refusal::to_control_error(refused)),
         }
     }
     Err(ControlError::FailedPrecondition("the object is changed too often by others: try again".into()))
+}
+
+/// Whether the change may succeed when it is made again of a later state.
+pub(super) fn came_second(refused: &Refusal) -> bool {
+    matches!(refused, Refusal::OutOfSequence { .. } | Refusal::SubnetOverlap { .. } | Refusal::VniInUse { .. })
 }

@@ -117,6 +117,8 @@ pub struct Control {
     /// Objects as clients have read them.
     readings: Arc<AllReadings>,
     images: Arc<images::Finder>,
+    /// Transactions that create networks take turns, since all would choose the next free subnet.
+    subnets: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct AllReadings {
@@ -143,7 +145,13 @@ impl Default for AllReadings {
 
 impl Control {
     pub fn new(parts: Parts) -> Self {
-        Self { parts, counters: Arc::default(), readings: Arc::default(), images: Arc::default() }
+        Self {
+            parts,
+            counters: Arc::default(),
+            readings: Arc::default(),
+            images: Arc::default(),
+            subnets: Arc::default(),
+        }
     }
 
     /// Records what happens to the cluster's objects, until `stop`.
@@ -155,8 +163,14 @@ impl Control {
     /// The same control plane, with another way to propose its changes.
     fn through(&self, proposer: Arc<dyn Propose>) -> Self {
         let parts = Parts { proposer, ..self.parts.clone() };
-        let Self { counters, readings, images, .. } = self;
-        Self { parts, counters: counters.clone(), readings: readings.clone(), images: images.clone() }
+        let Self { counters, readings, images, subnets, .. } = self;
+        Self {
+            parts,
+            counters: counters.clone(),
+            readings: readings.clone(),
+            images: images.clone(),
+            subnets: subnets.clone(),
+        }
     }
 
     fn signed(&self, author: Arc<str>) -> Arc<dyn Propose> {
@@ -409,6 +423,10 @@ impl Documents for Control {
 
     async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError> {
         self.remove_document(id, at).await
+    }
+
+    async fn transact(&self, steps: Vec<skep_backend::stacks::Step>) -> Result<(), ControlError> {
+        self.transact(steps).await
     }
 }
 

@@ -33,7 +33,7 @@ impl Control {
     }
 
     /// Waits for the allocator, which allocates the subnets a moment later: the client expects to see them.
-    pub(super) async fn wait_for_subnets(&self, id: NetworkId) -> Result<(), ControlError> {
+    async fn wait_for_subnets(&self, id: NetworkId) -> Result<(), ControlError> {
         let (mut state, mut watch) = self.parts.store.view_and_watch();
         let allocated = async {
             loop {

@@ -43,13 +43,13 @@ pub struct StackParts {
 /// Changes the cluster.
 #[async_trait]
 pub trait Execute: Send + Sync + 'static {
-    async fn execute(&self, action: Action, author: Option<Arc<str>>) -> Result<(), ControlError>;
+    async fn execute(&self, action: Action) -> Result<(), ControlError>;
 }
 
 #[async_trait]
 impl Execute for Control {
-    async fn execute(&self, action: Action, author: Option<Arc<str>>) -> Result<(), ControlError> {
-        self.execute(action, author).await
+    async fn execute(&self, action: Action) -> Result<(), ControlError> {
+        self.execute(action).await
     }
 }
 
@@ -194,13 +194,8 @@ impl Executor for Turn {
         report.await.unwrap_or_default()
     }
 
-    async fn execute(
-        &mut self,
-        actions: Vec<Action>,
-        resolve: Resolve,
-        author: Option<Arc<str>>,
-    ) -> Vec<Result<(), Failure>> {
-        let running = Vec::from_iter(actions.into_iter().map(|action| self.run(action, resolve, author.clone())));
+    async fn execute(&mut self, actions: Vec<Action>, resolve: Resolve) -> Vec<Result<(), Failure>> {
+        let running = Vec::from_iter(actions.into_iter().map(|action| self.run(action, resolve)));
         stream::iter(running).buffer_unordered(MAX_PARALLEL).collect().await
     }
 }
@@ -219,7 +214,7 @@ impl Turn {
         answer.map_err(|error| tracing::error!(stack = self.stack, %error, "a stack cannot be planned")).ok()
     }
 
-    async fn run(&self, mut action: Action, resolve: Resolve, author: Option<Arc<str>>) -> Result<(), Failure> {
+    async fn run(&self, mut action: Action, resolve: Resolve) -> Result<(), Failure> {
         let Shell { parts, control, .. } = &*self.shell;
         if let Step::CreateService(spec) = &mut action.step {
             parts.images.pin(spec, None, resolve).await;
@@ -227,7 +222,7 @@ impl Turn {
             parts.images.pin(spec, Some(*id), resolve).await;
         }
         let concerns = Some(std::mem::take(&mut action.concerns));
-        control.execute(action, author).await.map_err(|error| Failure { concerns, error })
+        control.execute(action).await.map_err(|error| Failure { concerns, error })
     }
 }
 

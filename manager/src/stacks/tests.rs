@@ -50,7 +50,7 @@ struct Cluster(Mutex<World>);
 
 #[async_trait]
 impl Execute for Cluster {
-    async fn execute(&self, action: Action, _: Option<Arc<str>>) -> Result<(), ControlError> {
+    async fn execute(&self, action: Action) -> Result<(), ControlError> {
         let Step::Put(draft) = action.step else { panic!("{action:?}") };
         let document = draft.into_document();
         match (document.resource(), document.name()) {
@@ -73,7 +73,7 @@ async fn a_stack_that_is_slow_refused_or_defective_delays_no_other() {
     let store = crate::store::tests::publish(&mut cluster.0.lock().unwrap());
     let want = async |path: &str| {
         let draft = Draft::new(None, format!("wanted/{path}"), SecretData::default());
-        cluster.execute(Step::Put(draft).into(), None).await.unwrap();
+        cluster.execute(Step::Put(draft).into()).await.unwrap();
     };
     let until = async |path: &str| {
         let (mut state, mut watch) = store.view_and_watch();

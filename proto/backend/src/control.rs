@@ -14,6 +14,7 @@ use ipnet::IpNet;
 pub use skep_cluster::ControlError;
 pub use skep_cluster::admission::ServiceUpdate;
 pub use skep_cluster::stacks::Resolve;
+use skep_cluster::stacks::Step;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
@@ -160,7 +161,7 @@ pub struct JoinRequest {
 /// Identifies an object by its id, a unique prefix of its id, or its name.
 pub type Reference = str;
 
-/// A manager's state and its documents: all that storing an apply needs.
+/// A manager's state and its documents: all that an apply needs.
 #[async_trait]
 pub trait Documents: Send + Sync + 'static {
     /// The state as this manager has it: it may lack the latest changes that other managers acknowledged.
@@ -177,6 +178,13 @@ pub trait Documents: Send + Sync + 'static {
     async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError>;
     /// Removes a document; version 0 removes any.
     async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError>;
+
+    /// Executes all of the steps or none, as [`Step::Together`] does.
+    ///
+    /// # Errors
+    /// The refusal of the first step that is not possible. After [`ControlError::OutOfSequence`], steps that are made of
+    /// the current state may succeed.
+    async fn transact(&self, steps: Vec<Step>) -> Result<(), ControlError>;
 }
 
 /// What managers do for clients. An update names the version that the client read.

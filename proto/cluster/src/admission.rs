@@ -7,7 +7,7 @@ use skep_proto::model::node::Allowance;
 use skep_proto::model::{ServiceSpec, Version};
 
 use crate::ControlError;
-use crate::stacks::{Action, Failure, StackPlanner};
+use crate::stacks::Step;
 use crate::state::ClusterState;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -35,11 +35,7 @@ impl ServiceUpdate {
 pub trait Trial {
     /// # Errors
     /// The refusal that the cluster would answer. The copy is then unchanged.
-    fn execute(&mut self, action: Action) -> Result<(), ControlError>;
-
-    /// Settles a stack as the leader does, until nothing is left or no step succeeds. Returns the refusals of the steps
-    /// that are left.
-    fn settle(&mut self, planner: &dyn StackPlanner, stack: &str) -> Vec<Failure>;
+    fn execute(&mut self, step: Step) -> Result<(), ControlError>;
 
     /// The copy after the steps so far.
     fn state(&self) -> Arc<dyn ClusterState>;

@@ -59,8 +59,6 @@ pub struct StackPlan {
     pub actions: Vec<Action>,
     /// Which images are pinned before a service is written.
     pub resolve: Resolve,
-    /// The author of the changes in the cluster's events.
-    pub author: Option<Arc<str>>,
     /// When to plan again without a change.
     pub recheck_at: Option<Timestamp>,
 }
@@ -81,7 +79,7 @@ impl From<Step> for Action {
     }
 }
 
-/// A change that can be executed without reading the state again.
+/// A change that can be executed without reading the state again. A service finds its secrets and configs by name.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
     Put(Draft),
@@ -109,6 +107,9 @@ pub enum Step {
     RemoveNetwork(NetworkId),
     RemoveSecret(SecretId),
     RemoveConfig(ConfigId),
+    /// Steps that take effect in one entry of the log, or not at all. Each is admitted as if those before it had been
+    /// executed. They must not write a service twice.
+    Together(Vec<Step>),
 }
 
 /// A new document, which gets its id when it is written, or the next version of a stored one.

@@ -4,7 +4,6 @@
 //! one of Docker's.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
 use super::container::{Mount, MountKind, Privileges, VolumeOptions};
 use super::host_options::HostOptions;
@@ -159,22 +158,6 @@ impl<'a> Extensions<'a> {
         }
         if let Some(present) = storage {
             spec.inherit_storage(present, Rewrite::Update);
-        }
-    }
-
-    /// Makes a whole spec say which extensions it removes. A leader before `Feature::Stacks` restores the others.
-    pub fn mark_removals(&self, spec: &mut ServiceSpec) {
-        if !self.ports.is_empty() {
-            for port in spec.endpoint.iter_mut().flat_map(|endpoint| &mut endpoint.ports) {
-                port.address.get_or_insert(Ipv4Addr::UNSPECIFIED.into());
-            }
-        }
-        let Some(first) = spec.task.containers.first_mut() else { return };
-        if self.host_options.is_some() {
-            first.host_options.get_or_insert_default();
-        }
-        if self.pod.is_some_and(|(name, ..)| name.is_empty()) {
-            first.pod.get_or_insert_default();
         }
     }
 }

@@ -81,6 +81,8 @@ pub enum Feature {
     BackupWarnings,
     /// Nodes probe the ports of a task that runs in the network namespace of another service.
     SharedPorts,
+    /// An apply is a transaction, and no manager looks for its record.
+    Transactions,
 }
 
 impl Feature {
@@ -114,7 +116,7 @@ impl Feature {
             | Self::Revocations
             | Self::BackupWarnings
             | Self::PathProbes => 16,
-            Self::SharedPorts => 17,
+            Self::SharedPorts | Self::Transactions => 17,
         }
     }
 

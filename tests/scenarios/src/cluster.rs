@@ -32,7 +32,7 @@ pub struct Cluster {
 impl Cluster {
     pub fn new() -> Self {
         let mut world = World::new();
-        world.stack_planners.push(Arc::new(skep_stack::Applies));
+        world.stack_planners.push(Arc::new(skep_stack::Releases));
         Self {
             settled: watch::Sender::new(world.view()),
             world: Mutex::new(world),
@@ -104,5 +104,9 @@ impl Documents for Cluster {
 
     async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError> {
         self.change(|world| world.execute(Step::RemoveDocument(id, at).into()))
+    }
+
+    async fn transact(&self, steps: Vec<Step>) -> Result<(), ControlError> {
+        self.change(|world| world.execute(Step::Together(steps).into()))
     }
 }

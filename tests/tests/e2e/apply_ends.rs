@@ -9,9 +9,6 @@ use skep_tests::Lab;
 use skep_tests::images::load_busybox;
 use skep_tests::terminal::Terminal;
 
-/// Enough services to leave time to interrupt the apply.
-const MANY: usize = 200;
-
 struct Files<'a> {
     lab: &'a Lab,
     dir: tempfile::TempDir,
@@ -62,7 +59,6 @@ fn an_apply_shows_progress_and_reports_the_outcome_in_its_exit_code() {
     let files = Files { lab: &lab, dir: tempfile::tempdir().unwrap() };
     progress_is_live_on_a_terminal_lines_in_a_pipe_and_json_on_request(&files);
     who_does_not_want_to_wait_does_not(&files);
-    ctrl_c_while_things_are_made_leaves_them_to_the_cluster(&files);
     ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(&files);
     a_crash_loop_ends_the_wait_and_so_does_a_timeout(&files);
     a_rolled_back_update_is_a_failure(&files);
@@ -124,22 +120,6 @@ fn who_does_not_want_to_wait_does_not(files: &Files<'_>) {
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     }
     files.remove("quick");
-}
-
-fn ctrl_c_while_things_are_made_leaves_them_to_the_cluster(files: &Files<'_>) {
-    let service = |n| format!("  s{n}: {{image: 'busybox:test', deploy: {{replicas: 0}}}}\n");
-    let text = format!("services:\n{}", (0..MANY).map(service).collect::<String>());
-    let mut terminal = files.apply_on_terminal("many", &text);
-    terminal.shows("stack many: 201 to create");
-    terminal.type_in("\u{3}").unwrap();
-    terminal.shows("the cluster has stored the apply, and completes it");
-    assert_eq!(terminal.end().code(), Some(130));
-    // The next apply waits for that one.
-    assert_eq!(texts(&files.apply("many", &text, &[])).1, "stack many: no changes\n");
-    let history = files.lab.skep("m1", "stack history many").unwrap();
-    assert_eq!(history.lines().count(), 2, "{history}");
-    assert_eq!(files.lab.skep("m1", "service ls -q").unwrap().lines().count(), MANY);
-    files.remove("many");
 }
 
 fn ctrl_c_while_waiting_leaves_the_rest_to_the_cluster(files: &Files<'_>) {

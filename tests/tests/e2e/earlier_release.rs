@@ -102,7 +102,7 @@ fn change(lab: &mut Lab, programs: &Programs, node: &str) {
 }
 
 /// Makes a manager the leader: the only other one that runs has missed a write, and so cannot win.
-fn elect(lab: &mut Lab, programs: &Programs, manager: &str) {
+pub fn elect(lab: &mut Lab, programs: &Programs, manager: &str) {
     let others: Vec<&str> = ["m1", "m2", "m3"].into_iter().filter(|other| *other != manager).collect();
     let (behind, absent) = others.split_at(1);
     lab.stop(behind);

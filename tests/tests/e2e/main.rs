@@ -7,6 +7,7 @@ mod alone;
 mod apply;
 mod apply_cluster;
 mod apply_ends;
+mod apply_upgrade;
 mod attach;
 mod autoscale;
 mod build;

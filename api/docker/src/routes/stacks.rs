@@ -38,7 +38,7 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/stacks/{name}/recipient", post(recipient))
 }
 
-/// `POST /skep/stacks/apply`: returns the plan of a stack, and stores it for the leader (`skep apply`).
+/// `POST /skep/stacks/apply`: returns the plan of a stack, and writes it (`skep apply`).
 async fn apply(app: App, limit: Option<Extension<StackLimit>>, body: Body) -> Result<Json<Answer>, ApiError> {
     let stacks = Stacks::new(app.backend)?.within(limit.map(|limit| limit.0));
     let bytes = extract::read_up_to(body, MAX_REQUEST_BYTES).await?;
@@ -53,7 +53,7 @@ struct ProgressQuery {
     apply: Option<u64>,
 }
 
-/// `GET /skep/stacks/{name}/progress`: how far the leader is with an apply, by default the last; `null` without one.
+/// `GET /skep/stacks/{name}/progress`: how far the writes of a release are, by default the last; `null` without one.
 async fn progress(
     app: App,
     Path(name): Path<String>,

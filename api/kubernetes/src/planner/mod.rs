@@ -111,7 +111,8 @@ fn workloads_of(step: &Step, waiting: &[(String, DocumentId)]) -> Vec<DocumentId
         | Step::HandOverPorts { .. }
         | Step::RemoveNetwork(_)
         | Step::RemoveSecret(_)
-        | Step::RemoveConfig(_) => return Vec::new(),
+        | Step::RemoveConfig(_)
+        | Step::Together(_) => return Vec::new(),
     };
     waiting.iter().filter(|(declared, _)| version_of(name, declared).is_some()).map(|(_, id)| *id).collect()
 }

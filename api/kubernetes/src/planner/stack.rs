@@ -5,7 +5,6 @@ use skep_backend::stacks::Step;
 use skep_manifest::kube::shared_network;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::document::Kind;
-use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
 use skep_proto::model::{Document, Labels};
@@ -51,14 +50,12 @@ impl Plan {
     }
 }
 
-/// `docker stack rm` removes services and revisions, but not the document. An apply writes it before both.
+/// `docker stack rm` removes services and revisions, but not the document. An apply writes its revision first.
 fn is_used(world: &World, applied: &AppliedPods) -> bool {
-    let is_open = |apply: &Document| apply.read().is_ok_and(|record: ApplyRecord| record.stage != ApplyStage::Ended);
     let is_revision =
         |labels: &Labels| labels.contains_key(REVISION_LABEL) && labels.get(STACK_LABEL) == Some(&applied.stack);
     applied.workloads.iter().any(|workload| world.0.service_named(&workload.service).is_some())
         || world.0.configs().iter().any(|config| is_revision(&config.spec.annotations.labels))
-        || world.0.documents(&Kind::Apply.path(&applied.stack, "")).iter().any(|apply| is_open(apply))
 }
 
 /// For each namespace with applied pods, a number that changes with what [`Plan::add_applied`] reads of them.

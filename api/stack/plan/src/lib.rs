@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use describe::listed;
-pub use memory::{attempted, remembered};
+pub use memory::{blend, remembered};
 pub use observed::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
 pub use owner::{Ownership, covers, origin_key, ownership};
 pub use skep_docker_json::fields::{Field, Fields};

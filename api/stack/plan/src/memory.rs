@@ -53,38 +53,27 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     whole
 }
 
-/// The stack while any part of `plan` may have been executed: that of the last apply, with the objects that the files
-/// add, and with the fields that the plan changes as unsettled.
-pub fn attempted(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
-    let mut whole = observed.last.clone().unwrap_or_else(|| Wanted { name: wanted.name.clone(), ..Wanted::default() });
-    let given = wanted.resolved(&plan.names);
-    for (name, spec) in &given.services {
-        if !whole.services.contains_key(name) {
+/// Makes `whole` stand for a stack of which any part may still be as in `before`, because its apply is incomplete. It
+/// gets the objects that only `before` has, and the fields in which they differ become unsettled.
+pub fn blend(whole: &mut Wanted, before: &Wanted) {
+    for (name, spec) in &before.services {
+        let mut paths = before.unsettled.get(name).cloned().unwrap_or_default();
+        if let Some(own) = whole.services.get(name) {
+            paths.extend(Fields::of(spec).diff(&Fields::of(own)).into_iter().map(|field| field.path));
+        } else {
             whole.services.insert(name.clone(), spec.clone());
-            whole.origins.extend(origin("service", name, &given));
+            whole.origins.extend(origin("service", name, before));
+        }
+        if !paths.is_empty() {
+            whole.unsettled.entry(name.clone()).or_default().extend(paths);
         }
     }
-    for (name, spec) in &given.networks {
+    for (name, spec) in &before.networks {
         if !whole.networks.contains_key(name) {
             whole.networks.insert(name.clone(), spec.clone());
-            whole.origins.extend(origin("network", name, &given));
+            whole.origins.extend(origin("network", name, before));
         }
     }
-    for step in &plan.steps {
-        let (name, fields) = match step {
-            Step::ChangeService { name, fields, .. } => (name, fields.clone()),
-            // It may be created again, with another spec than the one that is remembered.
-            Step::MakeService { name, spec, .. } => match whole.services.get(name) {
-                Some(before) => (name, Fields::of(before).diff(&Fields::of(spec))),
-                None => continue,
-            },
-            _ => continue,
-        };
-        for field in fields {
-            whole.unsettled.entry(name.clone()).or_default().insert(field.path);
-        }
-    }
-    whole
 }
 
 fn origin(kind: &str, name: &str, of: &Wanted) -> Option<(String, Vec<String>)> {

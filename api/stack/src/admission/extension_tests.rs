@@ -7,7 +7,6 @@ use skep_core::admission::services;
 use skep_core::orchestrator::clearance::Cause;
 use skep_core::world::World;
 use skep_docker_json::requests::{read_service_spec, service_spec};
-use skep_proto::model::extensions::Extensions;
 use skep_proto::model::pre_deploy::PreDeployStep;
 use skep_proto::model::{ServiceMode, ServiceSpec};
 
@@ -88,6 +87,9 @@ proptest! {
 fn a_client_that_knows_an_extension_can_remove_it() {
     let (stored, wanted) = (lacking(&[]), lacking(&["HostIP", "HostOptions", "Privileged", "Devices"]));
     let mut sent = wanted.clone();
-    Extensions::of(&stored).mark_removals(&mut sent);
+    sent.task.containers[0].host_options.get_or_insert_default();
+    for port in sent.endpoint.iter_mut().flat_map(|endpoint| &mut endpoint.ports) {
+        port.address = Some(std::net::Ipv4Addr::UNSPECIFIED.into());
+    }
     assert_eq!(updated(&stored, sent, None, true), wanted);
 }

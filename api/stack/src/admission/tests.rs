@@ -7,13 +7,12 @@ use skep_manifest::{Input, Options};
 use skep_plan::checkout::Checkout;
 use skep_plan::{How, Prune};
 use skep_proto::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
-use skep_proto::model::feature::{CLUSTER_VERSION, Feature};
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Node, NodeRole};
 
 use crate::decide::{Decision, decide};
-use crate::record::{Apply, Object, Stage, all_targets};
 use crate::revisions::History;
 use crate::testing::Cluster;
 use crate::{Answer, Request, StackLimit};
@@ -57,15 +56,12 @@ impl Store {
         decide(request, Default::default(), &*self.0.state(), self.0.state().now()).unwrap()
     }
 
-    /// The leader must reach every target of a plan that a dry run accepts.
+    /// The store must take every plan that a dry run accepts.
     fn run(&mut self, request: Request) -> Answer {
-        let stack = request.wanted.name.clone();
         let tried = self.decide(&Request { dry_run: true, ..request.clone() }).answer;
-        let answer = self.0.store_request(request, Stage::Running);
+        let answer = self.0.store(&request);
         assert_eq!((&tried.refusals, &tried.text), (&answer.refusals, &answer.text));
         self.0.world.settle();
-        assert!(all_targets(&*self.0.state(), &stack).is_empty(), "{}", answer.text);
-        assert!(Apply::all(&*self.0.state(), &stack).iter().all(|apply| apply.record.failures.is_empty()));
         answer
     }
 
@@ -230,17 +226,4 @@ fn one_command_allows_all_that_a_stack_needs() {
     ));
     assert_eq!(allowed.refusals, []);
     assert!(allowed.text.contains("the socket of a worker such as a"), "{}", allowed.text);
-}
-
-#[test]
-fn removals_are_marked_only_while_an_earlier_leader_may_execute_them() {
-    for (version, is_marked) in [(Feature::Stacks.version() - 1, true), (CLUSTER_VERSION, false)] {
-        let mut store = Store::with(|_| {}, |b| b.description.cluster_version = version);
-        store.apply("demo", &file(&[("a", "cpu_shares: 512, ports: ['127.0.0.1:1:1']")]));
-        let request = store.request("demo", &file(&[("a", "ports: ['1:1']")])).unwrap();
-        let has_marks = |wanted| matches!(wanted, Object::Service { spec, .. } if spec.0.compose_feature().is_some());
-        assert_eq!(store.decide(&request).targets.into_iter().any(|target| has_marks(target.wanted)), is_marked);
-        store.run(request);
-        assert_eq!(store.0.state().service_named("demo_a").unwrap().spec.compose_feature(), None);
-    }
 }

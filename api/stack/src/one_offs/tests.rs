@@ -1,8 +1,6 @@
-use skep_backend::stacks::Step as Write;
-
-use crate::decide::decide;
-use crate::record::{Object, Stage, Target};
+use crate::change::Object;
 use crate::testing::Cluster;
+use crate::transactions::Transactions;
 use crate::{Request, kept_images};
 
 /// `app` sorts before `migrate`, which it waits for.
@@ -15,18 +13,9 @@ fn file(release: u32) -> String {
 fn a_service_is_written_after_those_that_it_depends_on() {
     let mut cluster = Cluster::new();
     cluster.apply(&file(1));
-    cluster.store(&file(2), Stage::Running);
-    let mut rounds = Vec::new();
-    while let actions @ [_, ..] = &cluster.plan()[..] {
-        let names = actions.iter().filter_map(|action| match &action.step {
-            Write::UpdateService(_, _, spec) => Some(spec.annotations.name.clone()),
-            _ => None,
-        });
-        rounds.push(Vec::from_iter(names).join(" "));
-        actions.iter().for_each(|action| cluster.execute(action.clone()).unwrap());
-    }
-    rounds.retain(|names| !names.is_empty());
-    assert_eq!(rounds, ["demo_migrate", "demo_app"]);
+    let changes = cluster.decide(&cluster.request(&file(2))).apply.unwrap().changes;
+    let services = changes.iter().filter(|change| change.service().is_some());
+    assert_eq!(Vec::from_iter(services.map(|change| &change.name)), ["demo_migrate", "demo_app"]);
 }
 
 #[test]
@@ -53,28 +42,14 @@ fn a_rollback_names_older_secrets_and_can_keep_those_of_today() {
 #[test]
 fn a_revision_has_the_digest_that_its_tag_stood_for() {
     let (mut cluster, pinned) = (Cluster::new(), format!("x:latest@sha256:{}", "a".repeat(64)));
-    let mut targets = decide(
-        &cluster.request("services: {app: {image: x}}"),
-        Default::default(),
-        &*cluster.state(),
-        cluster.world.now,
-    )
-    .unwrap()
-    .targets;
-    for target in &mut targets {
-        if let Object::Service { spec, .. } = &mut target.wanted {
+    let mut apply = cluster.decide(&cluster.request("services: {app: {image: x}}")).apply.unwrap();
+    for change in &mut apply.changes {
+        if let Object::Service { spec, .. } = &mut change.wanted {
             spec.0.task.containers[0].image.clone_from(&pinned);
         }
     }
-    kept_images::record(&mut targets, &*cluster.state());
-    let Some(Target { name, wanted: Object::File(_, content), .. }) =
-        targets.into_iter().find(|target| target.name == "demo.revision.1.1")
-    else {
-        panic!("the revision is stored");
-    };
-    let annotations = skep_proto::model::Annotations { name, labels: content.labels };
-    let config = skep_proto::model::ConfigSpec { annotations, data: content.data.0.into(), templating: None };
-    cluster.execute(Write::CreateConfig(config).into()).unwrap();
+    kept_images::record(&mut apply, &*cluster.state());
+    cluster.write(&mut Transactions::of(apply, &*cluster.state()), usize::MAX).unwrap();
     assert_eq!(kept_images::of_revisions(&*cluster.state()), [pinned.clone()].into());
     let revision = cluster.history().revisions.remove(0);
     assert_eq!(Request::of_rollback(&revision, &revision).wanted.images(), [pinned].into());

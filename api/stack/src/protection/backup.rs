@@ -21,8 +21,7 @@ use super::keeper::Run;
 use super::point::{Part, Point};
 use super::{failed, no_stack, services};
 use crate::StackError;
-use crate::record::Apply;
-use crate::release::StoredRelease;
+use crate::release::{self, StoredRelease};
 
 /// How long a backup waits for the verdict on a release. One that never ends must not end the backups.
 const RELEASE: Duration = Duration::from_secs(300);
@@ -44,9 +43,9 @@ impl Run {
         let run = plan(&mut point, &*state, &policy, &access.target);
         let mut summary = Summary { stack: stack.to_owned(), revision: point.revision, ..Summary::default() };
         let (at, sources, warnings) = self.save_parts(&run, &mut point, &mut summary).await?;
-        let is_between =
-            |apply: &Apply| apply.document.meta.version.0 > state.index() && apply.document.meta.created_at <= at;
-        if Apply::all(&*self.control.state(), stack).iter().any(is_between) {
+        let [before, after] =
+            [&state, &self.control.state()].map(|state| release::beginnings(&StoredRelease::all(&**state, stack)));
+        if after.difference(&before).any(|(_, began)| *began <= at) {
             return Err(StackError::Conflict(stack.to_owned()));
         }
 
@@ -125,7 +124,7 @@ impl Run {
                 .volumes()
                 .iter()
                 .any(|record| (record.is_busy() || record.backup_run.is_some()) && is_own(record.name()));
-            (!is_busy && !Apply::all(state, stack).iter().any(Apply::is_open)).then_some(())
+            (!is_busy && !release::is_changing(state, stack)).then_some(())
         })
         .await
     }

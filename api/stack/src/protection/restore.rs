@@ -26,7 +26,7 @@ use super::keeper::{Run, is_temporary};
 use super::point::{Part, Point};
 use super::{copy, failed, guards, placement, services};
 use crate::observe::{self, is_of};
-use crate::record::Apply;
+use crate::release;
 use crate::{Request, StackError};
 
 /// Between two attempts to read the point while the stack is stopped.
@@ -281,20 +281,13 @@ impl Run {
 
     /// Returns when its services are written.
     async fn apply(&self, request: Request) -> Result<(), StackError> {
-        let ended = |state: &dyn ClusterState| {
-            Some(Apply::all(state, &self.stack)).filter(|all| !all.iter().any(Apply::is_open))
-        };
-        self.wait_for(ended).await?;
+        self.wait_for(|state| (!release::is_changing(state, &self.stack)).then_some(())).await?;
         let answer = self.stacks()?.apply_now(self.check(request).await?).await?;
         refuse(answer.refusals.into_iter())?;
-        let number = answer.accepted.and_then(|accepted| accepted.apply);
-        match self
-            .wait_for(ended)
-            .await?
-            .into_iter()
-            .find(|apply| Some(apply.number) == number && !apply.record.failures.is_empty())
-        {
-            Some(apply) => Err(failed(apply.record.failures.join("; "))),
+        let Some(number) = answer.accepted.and_then(|accepted| accepted.apply) else { return Ok(()) };
+        let progress = release::progress(&*self.control.current_state().await?, &self.stack, Some(number));
+        match progress.filter(|progress| !progress.failures.is_empty()) {
+            Some(progress) => Err(failed(progress.failures.join("; "))),
             None => Ok(()),
         }
     }

@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::stacks::Draft;
 use skep_backend::state::ClusterState;
 use skep_plan::{Plan, Step};
 use skep_proto::model::dependency::Condition;
-use skep_proto::model::document::Stored;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
@@ -14,10 +12,11 @@ use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
-use super::StoredRelease;
 use super::judge::{Member, STARTED};
 use super::undo::{Earlier, Replaced};
-use crate::record::Spec;
+use super::{Beginnings, StoredRelease};
+use crate::change::Spec;
+use crate::revisions::History;
 use crate::takeover::Takeover;
 use crate::{Accepted, Answer, Request, observe};
 
@@ -25,10 +24,41 @@ use crate::{Accepted, Answer, Request, observe};
 const MAX_PLAN: usize = 32 << 10;
 const MAX_WARNINGS: usize = 50;
 
-/// It gets its number when it is stored.
 pub struct NewRelease {
+    pub stack: String,
     pub release: Release,
-    replaced: Vec<Replaced>,
+    /// What an undo puts back.
+    pub replaced: Vec<Replaced>,
+    /// Of the releases that it was planned with.
+    pub seen: Beginnings,
+    pub is_first: bool,
+}
+
+/// A release has the number of its revision, unless it repeats one of 0.5.0 or before.
+#[derive(Clone, Copy)]
+pub struct Number {
+    pub revision: u64,
+    release: u64,
+    /// The stack has no revision. Releases that are left belong to one that was removed.
+    is_first: bool,
+}
+
+impl Number {
+    /// `same` is the last revision, if the apply only repeats it.
+    pub fn of(state: &dyn ClusterState, stack: &str, history: &History, same: Option<u64>) -> Self {
+        let (mut others, next, is_first) =
+            (StoredRelease::all(state, stack), super::next_number(state, stack), history.next_number() == 1);
+        let last = others.pop().map(|last| last.release);
+        // An undo of the stack's other files stays unknown to plans until a later number exists.
+        let hides_undo = |number| others.iter().any(|one| one.undo().is_some_and(|undo| undo.apply > Some(number)));
+        let new = if is_first { 1 } else { next.max(history.next_number()) };
+        let (revision, release) = match (same, last.filter(|last| Some(last.revision) == same)) {
+            (Some(same), None) => (same, next.max(same)),
+            (Some(same), Some(last)) if !hides_undo(last.number) => (same, last.number),
+            _ => (new, new),
+        };
+        Self { revision, release, is_first }
+    }
 }
 
 /// The open release that already does what an apply without changes asks for.
@@ -41,7 +71,7 @@ impl NewRelease {
     pub fn of(
         request: &Request,
         plan: &Plan,
-        accepted: &Accepted,
+        (accepted, number): (&Accepted, Number),
         takeover: Takeover,
         state: &dyn ClusterState,
         now: Timestamp,
@@ -51,7 +81,8 @@ impl NewRelease {
             Some(_) | None => Part::Awaited,
         };
         let mut release = Release {
-            revision: accepted.revision,
+            number: number.release,
+            revision: number.revision,
             source: clip(&request.source).to_owned(),
             services: accepted.awaited.iter().map(|name| (name.clone(), unwritten(name))).collect(),
             // Swarm and Kubernetes undo nothing, and a rollback is never rolled back.
@@ -81,11 +112,15 @@ impl NewRelease {
             .services()
             .iter()
             .any(|one| observe::is_of(&one.spec.annotations, &plan.stack) && one.spec.task.holds_data());
-        let open = StoredRelease::all(state, &plan.stack).into_iter().filter(|one| one.release.state.is_open());
-        for other in open.filter(|one| one.release.services.keys().any(is_concerned)) {
+        let all = StoredRelease::all(state, &plan.stack);
+        let is_replaced = |one: &StoredRelease| number.is_first || one.release.number == number.release;
+        let open = all.iter().filter(|one| one.release.state.is_open());
+        for other in open.filter(|one| is_replaced(one) || one.release.services.keys().any(is_concerned)) {
             // A script may apply again as soon as it sees the tasks run.
             let is_serving = other.is_serving(state, now.after(STARTED));
-            release.supersedes.insert(other.release.number, is_serving);
+            if !is_replaced(other) {
+                release.supersedes.insert(other.release.number, is_serving);
+            }
             // What has never served is nothing to return to. But with data, a single service that has worked counts too.
             let has_served = |name: &str| {
                 is_serving || (has_data && Member::of(state, name, now).is_some_and(|one| one.has_worked()))
@@ -106,7 +141,7 @@ impl NewRelease {
             replaced.retain(|_, one| {
                 has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created)
             });
-            let inherited = Replaced::all(state, &other).into_iter().filter(|(_, one)| !has_served(&one.name));
+            let inherited = Replaced::all(state, other).into_iter().filter(|(_, one)| !has_served(&one.name));
             replaced.extend(inherited.map(|(_, one)| (one.key(), one)));
         }
         let replaced = Vec::from_iter(replaced.into_values());
@@ -114,7 +149,7 @@ impl NewRelease {
             release.one_offs = one_offs(&release, plan, &replaced, state);
         }
         let replaced = if release.can_undo { replaced } else { Vec::new() };
-        Self { release, replaced }
+        Self { stack: plan.stack.clone(), release, replaced, seen: super::beginnings(&all), is_first: number.is_first }
     }
 
     /// Adds what the client is shown.
@@ -122,15 +157,6 @@ impl NewRelease {
         answer.text[..answer.text.floor_char_boundary(MAX_PLAN)].clone_into(&mut self.release.plan);
         self.release.warnings = answer.warnings.iter().take(MAX_WARNINGS).map(|text| clip(text).to_owned()).collect();
         self.release.author = author;
-    }
-
-    pub fn drafts(self, stack: &str, number: u64) -> Vec<Draft> {
-        let own = Draft::new(None, Release::path(stack, number), Release { number, ..self.release }.content());
-        let replaced = self.replaced.iter().enumerate();
-        replaced
-            .map(|(position, one)| Draft::create(stack, &format!("{number}.{position}"), one))
-            .chain([own])
-            .collect()
     }
 }
 

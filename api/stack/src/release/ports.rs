@@ -14,26 +14,26 @@ use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::{Service, ServiceSpec};
 
 use super::ServiceStatus;
-use crate::record::{Object, Target};
+use crate::change::{Change, Object};
 use crate::takeover::Takeover;
 
 /// How long a silent node may keep a verdict from its client.
 const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Adds the awaited ports to the specs of `targets`. A new service inherits those of the one whose port it takes,
+/// Adds the awaited ports to the specs of `changes`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
-pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, targets: &mut [Target]) {
+pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, changes: &mut [Change]) {
     if !state.managers_support(Feature::Stacks) {
         return;
     }
     let published =
         Vec::from_iter(state.services().into_iter().filter(|service| service.spec.ports().next().is_some()));
     let mut updates = Vec::new();
-    for target in targets {
-        let Object::Service { spec, .. } = &mut target.wanted else { continue };
+    for change in changes {
+        let Object::Service { spec, .. } = &mut change.wanted else { continue };
         let is_before = |old: &&Arc<Service>| {
             let in_mesh = old.spec.ports().filter(|port| port.mode == PublishMode::Ingress);
-            old.spec.annotations.name == target.name || { in_mesh }
+            old.spec.annotations.name == change.name || { in_mesh }
                 .any(|port| spec.0.ports().any(|own| own.overlaps(port)))
         };
         updates.push((Vec::from_iter(published.iter().filter(is_before).cloned()), &mut spec.0));

@@ -78,7 +78,7 @@ fn failed_takeover(database: &str) -> Cluster {
     cluster.takeover.0.insert(NodeId(1), vec![container]);
     let db = format!("{{image: '{database}', restart: always, volumes: ['data:/d']}}");
     let file = format!("services: {{db: {db}, web: {CRASHES}}}\nvolumes: {{data: }}");
-    cluster.store(&file, crate::record::Stage::Running);
+    cluster.store(&cluster.request(&file));
     cluster.world.settle();
     let (state, now) = (cluster.state(), cluster.world.now);
     let stops = |seconds| crate::takeover::due(&*state, now.after(Duration::from_secs(seconds))).len();

@@ -1,7 +1,6 @@
 //! Puts back what a failed release has changed. Pure.
 //!
-//! The writes are an apply of their own, with the next number. So they and a client's apply exclude each other, and no
-//! plan is made of a stack that is half undone.
+//! No apply begins while the leader writes an undo, so that no plan is made of a stack that is half undone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,9 +20,11 @@ use skep_proto::model::{Document, NetworkSpec, NodeId, Service, ServiceSpec, Tim
 use super::StoredRelease;
 use super::judge::{Member, is_stalled};
 use super::status::ServiceStatus;
-use crate::record::{self, Apply, Record, Spec, Stage};
-use crate::{observe, planner};
+use crate::change::Spec;
+use crate::observe;
 
+/// How long a refused step is repeated: containers may still be leaving a network.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// For the tasks of a failed release to end, and the containers of Compose to start.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(180);
 /// For the services that stay to show whether they work. One that fails in this time returns by its own rollback.
@@ -125,31 +126,71 @@ pub(super) fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
     is_automatic_rollback || one.release.written.is_some_and(|written| service.spec_version <= written.index)
 }
 
-/// The next step of a release that is being undone, while no apply is open.
+/// The next steps of a release that is being undone.
 pub(super) fn advance(
     state: &dyn ClusterState,
     one: &StoredRelease,
     failure: &Failure,
-    (applies, is_superseded): (&[Apply], bool),
+    is_superseded: bool,
+    now: Timestamp,
+) -> Vec<Action> {
+    let undo = &failure.undo;
+    let with = |undo: Undo| Failure { undo, ..failure.clone() };
+    let step = match undo.began {
+        _ if undo.apply.is_some() || undo.is_empty() => watch(state, one, failure, is_superseded, now),
+        None if is_superseded => Some(one.with_state(State::Failed(with(Undo::default())))),
+        None => {
+            let members = undo.restored.iter().filter_map(|name| Member::of(state, name, now));
+            let versions = members.filter(|one| !one.is_rolled_back());
+            let versions = versions.map(|one| (one.name().to_owned(), one.service.spec_version)).collect();
+            Some(one.with_state(State::Undoing(with(Undo { began: Some(now), versions, ..undo.clone() }))))
+        }
+        Some(began) => {
+            // Only an earlier manager begins an apply at this time.
+            let steps = if is_superseded { Vec::new() } else { steps(state, one, undo) };
+            if !steps.is_empty() {
+                return steps;
+            }
+            let waiting = Vec::from_iter(containers(state, one).into_iter().map(|(_, one)| one.name));
+            if waiting.is_empty() || is_superseded {
+                let apply = Some(super::next_number(state, one.stack()) - u64::from(is_superseded));
+                Some(one.with_state(State::Undoing(with(Undo { apply, ..undo.clone() }))))
+            } else {
+                let why = format!("{} did not start: run `docker compose up`", skep_plan::listed(&waiting, "and"));
+                abort(state, one, &why).filter(|_| now >= began.after(HAND_BACK_TIMEOUT))
+            }
+        }
+    };
+    step.into_iter().map(Action::from).collect()
+}
+
+/// Fails a release whose undo cannot be written; `None` if it is not being undone.
+pub fn abort(state: &dyn ClusterState, one: &StoredRelease, why: &str) -> Option<Step> {
+    let State::Undoing(failure) = &one.release.state else { return None };
+    let apply = failure.undo.apply.or_else(|| Some(super::next_number(state, one.stack())));
+    let error = Some(skep_proto::text::clip(why).to_owned());
+    let undo = Undo { apply, error, restarted: BTreeSet::new(), ..failure.undo.clone() };
+    Some(one.with_state(State::Failed(Failure { undo, ..failure.clone() })))
+}
+
+/// The same after the cluster has refused its steps for some time.
+pub fn give_up(state: &dyn ClusterState, stack: &str, why: &str, now: Timestamp) -> Option<Step> {
+    let one = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing)?;
+    abort(state, &one, why)
+        .filter(|_| one.undo().and_then(|undo| undo.began).is_some_and(|at| now >= at.after(REFUSAL_TIMEOUT)))
+}
+
+/// The verdict on an undo that is written; `None` while its services are returning.
+fn watch(
+    state: &dyn ClusterState,
+    one: &StoredRelease,
+    failure: &Failure,
+    is_superseded: bool,
     now: Timestamp,
 ) -> Option<Step> {
-    let (undo, number) = (&failure.undo, one.release.number);
+    let undo = &failure.undo;
     let failed = |undo: Undo| Some(one.with_state(State::Failed(Failure { undo, ..failure.clone() })));
-    let apply = applies.iter().find(|apply| apply.record.undoes == Some(number));
-    if let Some(error) = apply.and_then(|apply| apply.record.failures.first()) {
-        return failed(Undo { error: Some(error.clone()), restarted: Default::default(), ..undo.clone() });
-    }
-    if undo.apply.is_none() && !undo.is_empty() {
-        if is_superseded || apply.is_some() {
-            return failed(Undo::default());
-        }
-        let members =
-            undo.restored.iter().filter_map(|name| Member::of(state, name, now)).filter(|one| !one.is_rolled_back());
-        let undone_versions = members.map(|one| (one.name().to_owned(), one.service.spec_version)).collect();
-        let record = Record { stage: Stage::Running, undoes: Some(number), undone_versions, ..Record::default() };
-        return Some(Step::Put(Apply::create(one.stack(), record::next_number(state, one.stack()), &record)));
-    }
-    if let Some(name) = apply.and_then(|apply| relapsed(state, apply, now)) {
+    if let Some(name) = relapsed(state, undo, now) {
         let mut undo = Undo { error: Some(format!("service {name} has returned to the new version")), ..undo.clone() };
         undo.restored.remove(name);
         return failed(undo);
@@ -199,82 +240,59 @@ fn unstarted(state: &dyn ClusterState, undo: &Undo, now: Timestamp) -> BTreeSet<
 }
 
 /// A service whose restored spec has failed too, and was rolled back in turn.
-fn relapsed<'a>(state: &dyn ClusterState, apply: &'a Apply, now: Timestamp) -> Option<&'a String> {
-    apply.record.undone_versions.iter().find_map(|(name, version)| {
+fn relapsed<'a>(state: &dyn ClusterState, undo: &'a Undo, now: Timestamp) -> Option<&'a String> {
+    undo.versions.iter().find_map(|(name, version)| {
         let member = Member::of(state, name, now)?;
         (member.is_rolled_back() && member.service.spec_version == *version).then_some(name)
     })
 }
 
-/// The next writes of an apply that undoes a release; none when it is done.
-pub fn steps(state: &dyn ClusterState, apply: &Apply) -> Vec<Action> {
-    let Some((one, mut failure)) = undone_by(state, apply) else { return Vec::new() };
-    if failure.undo.apply.replace(apply.number).is_none() {
-        return vec![one.with_state(State::Undoing(failure)).into()];
-    }
+/// The next writes of an undo; none when it is done.
+fn steps(state: &dyn ClusterState, one: &StoredRelease, undo: &Undo) -> Vec<Action> {
     // First, since they may have the ports, routes and volumes of those that return.
-    let added = failure.undo.removed.iter().filter_map(|name| state.service_named(name));
+    let added = undo.removed.iter().filter_map(|name| state.service_named(name));
     let removals = Vec::from_iter(
         added.filter(|service| !service.pending_delete).map(|service| Step::RemoveService(service.id).into()),
     );
     if !removals.is_empty() {
         return removals;
     }
-    let (files, networks) = (planner::file_ids(state), state.networks());
+    let networks = state.networks();
     let action = |(document, Replaced { name, earlier }): (Arc<Document>, Replaced)| {
         let step = match earlier {
             Earlier::Network(_) if networks.iter().any(|network| network.spec.annotations.name == name) => None,
             Earlier::Container { .. } => return None,
             Earlier::Network(spec) => Some(Step::CreateNetwork(spec)),
-            Earlier::Service { .. } if !failure.undo.restored.contains(&name) => None,
-            Earlier::Service { spec, has_completed, .. } => {
-                restore(state, &one, planner::with_ids(spec.0, &files), has_completed)
-            }
+            Earlier::Service { .. } if !undo.restored.contains(&name) => None,
+            Earlier::Service { spec, has_completed, .. } => restore(state, one, spec.0, has_completed),
         };
         Some(match step {
             Some(step) => Action { step, concerns: vec![document.id], consumes: vec![document.id] },
             None => Step::RemoveDocument(document.id, document.meta.version).into(),
         })
     };
-    Replaced::all(state, &one).into_iter().filter_map(action).collect()
-}
-
-/// Whether an apply without further [`steps`] waits for [`crate::finish_takeovers`].
-///
-/// # Errors
-/// When it has waited too long.
-pub fn awaits_containers(state: &dyn ClusterState, apply: &Apply, now: Timestamp) -> Result<bool, String> {
-    let names = Vec::from_iter(containers(state, apply).into_iter().map(|(_, one)| one.name));
-    if names.is_empty() || now < apply.document.meta.created_at.after(HAND_BACK_TIMEOUT) {
-        return Ok(!names.is_empty());
-    }
-    Err(format!("{} did not start: run `docker compose up`", skep_plan::listed(&names, "and")))
+    Replaced::all(state, one).into_iter().filter_map(action).collect()
 }
 
 /// The containers of Compose that can start again, because the tasks that replaced them have ended.
 pub fn due_containers(state: &dyn ClusterState, stack: &str) -> Vec<(Arc<Document>, Replaced)> {
-    let Some(apply) = Apply::all(state, stack).into_iter().find(Apply::is_open) else { return Vec::new() };
-    let Some((_, failure)) = undone_by(state, &apply) else { return Vec::new() };
-    let mut services = state.services().into_iter().chain(state.services_being_removed());
-    if services.any(|service| failure.undo.removed.contains(&service.spec.annotations.name)) {
+    let Some(one) = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing) else {
+        return Vec::new();
+    };
+    let is_to_end = |name| one.undo().is_some_and(|undo| undo.removed.contains(name));
+    let services = [state.services(), state.services_being_removed()].concat();
+    if services.iter().any(|service| is_to_end(&service.spec.annotations.name)) {
         return Vec::new();
     }
-    containers(state, &apply)
+    containers(state, &one)
 }
 
-fn containers(state: &dyn ClusterState, apply: &Apply) -> Vec<(Arc<Document>, Replaced)> {
-    let Some((one, failure)) = undone_by(state, apply) else { return Vec::new() };
-    let mut all = Replaced::all(state, &one);
-    all.retain(|(_, one)| one.container().is_some_and(|found| failure.undo.restarted.contains(&found.name)));
+/// The containers that an undo has still to hand back.
+fn containers(state: &dyn ClusterState, one: &StoredRelease) -> Vec<(Arc<Document>, Replaced)> {
+    let Some(undo) = one.undo() else { return Vec::new() };
+    let mut all = Replaced::all(state, one);
+    all.retain(|(_, one)| one.container().is_some_and(|found| undo.restarted.contains(&found.name)));
     all
-}
-
-fn undone_by(state: &dyn ClusterState, apply: &Apply) -> Option<(StoredRelease, Failure)> {
-    let number = apply.record.undoes?;
-    let one =
-        StoredRelease::all(state, apply.document.namespace()).into_iter().find(|one| one.release.number == number)?;
-    let State::Undoing(failure) = one.release.state.clone() else { return None };
-    Some((one, failure))
 }
 
 /// `None` if the service has returned by itself, or if a user has changed or removed it.

@@ -238,11 +238,10 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
 }
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
-    // An apply becomes a revision only when all its steps have succeeded.
     let (apply, revisions) = (cluster::last_apply(client, stack).await?, revisions_of(client, stack).await);
     match apply {
         Some(apply) if !apply.has_ended => {
-            eprintln!("note: an apply is in progress, with {} of {} steps left", apply.pending, apply.steps);
+            eprintln!("note: release {} is still being written or undone", apply.apply);
         }
         // `skep stack rm` has cancelled it, and removed what it made.
         Some(apply) if revisions.is_err() && apply.failures.iter().any(|failure| failure == CANCELLED) => {}

@@ -12,17 +12,23 @@ use crate::store::{Change, INGRESS, State};
 /// Names of networks that every node has for itself.
 const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
 
+/// The allocator gives it its subnets.
 pub fn create(id: NetworkId, spec: NetworkSpec, state: &State) -> Result<Change, ControlError> {
+    Ok(Change::create(&created(id, spec, state)?))
+}
+
+/// For a stack, whose services may follow in the same transaction. The store refuses the change if another network has
+/// taken the subnets meanwhile.
+pub fn create_with_subnets(id: NetworkId, spec: NetworkSpec, state: &State) -> Result<Change, ControlError> {
+    let network = crate::allocator::with_subnets(state, &created(id, spec, state)?, state.claims());
+    let text = "no subnet is free for it: remove unused networks, or name a subnet";
+    Ok(Change::create(&network.ok_or_else(|| ControlError::FailedPrecondition(text.into()))?))
+}
+
+fn created(id: NetworkId, spec: NetworkSpec, state: &State) -> Result<Network, ControlError> {
     check(&spec)?;
     check_free(state, &spec)?;
-    Ok(Change::create(&Network {
-        id,
-        meta: Meta::default(),
-        spec,
-        vni: None,
-        subnets: Vec::new(),
-        pending_delete: false,
-    }))
+    Ok(Network { id, meta: Meta::default(), spec, vni: None, subnets: Vec::new(), pending_delete: false })
 }
 
 pub fn remove(network: &Network) -> Change {

@@ -1,10 +1,12 @@
 //! The steps of stacks. The leader, a dry run and the tests all get their changes here.
 
+use std::collections::BTreeSet;
+
 use rand::RngCore;
 use skep_cluster::ControlError;
 use skep_cluster::admission::ServiceUpdate;
 use skep_cluster::stacks::{Action, Step};
-use skep_proto::model::{ConfigId, DocumentId, NetworkId, SecretId, ServiceId, ServiceSpec, Version};
+use skep_proto::model::{ConfigId, Document, DocumentId, NetworkId, SecretId, ServiceId, ServiceSpec, Version};
 
 use super::refusal::to_control_error;
 use super::{documents, ingress, lookup, networks, secrets, services};
@@ -21,13 +23,16 @@ pub fn admit(action: Action, state: &State, rng: &mut dyn RngCore) -> Result<Gro
 
 fn changes(step: Step, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
     Ok(Group::of(match step {
-        Step::CreateService(spec) => services::create(ServiceId::random(rng), spec, Cause::Change, state)?,
+        Step::Together(steps) => return together(steps, state, rng),
+        Step::CreateService(spec) => {
+            services::create(ServiceId::random(rng), with_file_ids(spec, state), Cause::Change, state)?
+        }
         Step::UpdateService(id, at, spec) => return update(Cause::Change, (id, at), spec, state),
         Step::RestoreService { present, spec, has_completed } => {
             let cause = Cause::Rollback { has_completed };
             match present {
                 Some(present) => return update(cause, present, spec, state),
-                None => services::create(ServiceId::random(rng), spec, cause, state)?,
+                None => services::create(ServiceId::random(rng), with_file_ids(spec, state), cause, state)?,
             }
         }
         Step::RemoveService(id) => return Ok(services::remove(&*services::find(state, &id.to_string())?, state)),
@@ -35,7 +40,7 @@ fn changes(step: Step, state: &State, rng: &mut dyn RngCore) -> Result<Group, Co
         Step::CreateNetwork(spec) if spec.ingress => {
             return ingress::creation(state, NetworkId::random(rng), &spec);
         }
-        Step::CreateNetwork(spec) => networks::create(NetworkId::random(rng), spec, state)?,
+        Step::CreateNetwork(spec) => networks::create_with_subnets(NetworkId::random(rng), spec, state)?,
         Step::RemoveNetwork(id) => match ingress::removal(state, &id.to_string())? {
             Some(removal) => return Ok(removal),
             None => networks::remove(&*networks::find(state, &id.to_string())?),
@@ -66,7 +71,55 @@ fn update(
     if old.meta.version != at {
         return Err(ControlError::OutOfSequence);
     }
-    services::update(Some(cause), &old, ServiceUpdate::new(at, spec), state)
+    services::update(Some(cause), &old, ServiceUpdate::new(at, with_file_ids(spec, state)), state)
+}
+
+/// The file may be new in the same transaction. A reference that finds none is refused later, with its name.
+fn with_file_ids(mut spec: ServiceSpec, state: &State) -> ServiceSpec {
+    for container in &mut spec.task.containers {
+        for used in &mut container.secrets {
+            used.id = state.secrets().named(&used.name).map_or(used.id, |secret| secret.id);
+        }
+        for used in &mut container.configs {
+            used.id = state.configs().named(&used.name).map_or(used.id, |config| config.id);
+        }
+    }
+    spec
+}
+
+fn together(steps: Vec<Step>, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+    let (mut next, mut all, mut documents) = (state.clone(), Vec::new(), BTreeSet::new());
+    for step in steps {
+        let group = changes(step, &next, rng)?;
+        next = next.after(group.clone()).map_err(to_control_error)?;
+        for change in group.changes {
+            // The removals of two services may close one route. The version between them is not known yet, so only the
+            // last write of a document counts.
+            match document_of(&change) {
+                Some(id) if !documents.insert(id) => {
+                    all.retain(|earlier| document_of(earlier) != Some(id));
+                    all.extend(net_change(id, state, &next));
+                }
+                _ => all.push(change),
+            }
+        }
+    }
+    Ok(all.into())
+}
+
+fn document_of(change: &Change) -> Option<DocumentId> {
+    match change {
+        Change::Put { kind: Kind::Document, id, .. } | Change::Delete { kind: Kind::Document, id, .. } => {
+            Some(DocumentId(*id))
+        }
+        _ => None,
+    }
+}
+
+fn net_change(id: DocumentId, before: &State, after: &State) -> Option<Change> {
+    let old = before.documents().get(id);
+    let Some(new) = after.documents().get(id) else { return old.map(|old| Change::delete(&**old)) };
+    Some(Change::update(&Document { meta: old.map(|old| old.meta).unwrap_or_default(), ..(**new).clone() }))
 }
 
 /// A step that was planned on an earlier version of a document is not tried again: it needs a new plan.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_cluster::ControlError;
-use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner, Step};
+use skep_cluster::stacks::{Action, Failure, Resolve, StackPlan, StackPlanner};
 use skep_cluster::state::ClusterState;
 use skep_proto::model::Timestamp;
 
@@ -42,13 +42,7 @@ impl World {
 
     /// Admits and commits one step.
     pub fn execute(&mut self, action: Action) -> Result<(), ControlError> {
-        let creates_network = matches!(action.step, Step::CreateNetwork(_));
-        self.commit(|state, rng| admit(action, state, rng))?;
-        // The leader waits for the subnets of a new network before its next step.
-        if creates_network {
-            self.run_due_planners();
-        }
-        Ok(())
+        self.commit(|state, rng| admit(action, state, rng))
     }
 
     /// Commits what a function of the admission returns for the present state.
@@ -110,7 +104,7 @@ impl Executor for Turn<'_> {
     }
 
     /// In reverse, so that nothing comes to rely on their order.
-    async fn execute(&mut self, actions: Vec<Action>, _: Resolve, _: Option<Arc<str>>) -> Vec<Result<(), Failure>> {
+    async fn execute(&mut self, actions: Vec<Action>, _: Resolve) -> Vec<Result<(), Failure>> {
         let execute = |action: Action| {
             let concerns = Some(action.concerns.clone());
             self.world.execute(action).map_err(|error| Failure { concerns, error })

@@ -16,6 +16,7 @@ const MAX_FAILURES: usize = 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiSetting {}
 
+/// How managers before cluster version 17 store an apply, beside a target for each object.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ApplyRecord {
     pub stage: ApplyStage,

@@ -19,9 +19,9 @@ use crate::model::document::{Kind, Stored};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Release {
-    /// That of its apply.
+    /// That of its revision. When the same files are applied again, their release begins anew under its number.
     pub number: u64,
-    /// The revision with its specs. The same files share one when they are applied again after a failure.
+    /// It differs from `number` only in releases of 0.5.0, which counted each apply.
     pub revision: u64,
     pub author: Option<String>,
     pub source: String,
@@ -37,8 +37,16 @@ pub struct Release {
     pub supersedes: BTreeMap<u64, bool>,
     /// The earlier specs are stored with it, and return if it fails.
     pub can_undo: bool,
+    /// The steps that are left of an apply that needs several transactions.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub pending: usize,
     pub written: Option<Written>,
     pub state: State,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 /// What a release has done to a service.
@@ -124,7 +132,13 @@ pub struct Undo {
     /// The addresses of the guarded routes of `removed` that no service gets back.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub closed: BTreeSet<String>,
-    /// The apply that writes it, once that has begun.
+    /// When the leader began to write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub began: Option<Timestamp>,
+    /// By service: the version of the spec that it replaces.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, u64>,
+    /// Once it is written: the number of the stack's next release, which is the first one that was planned with it.
     pub apply: Option<u64>,
     /// Why the earlier specs do not serve. For display.
     pub error: Option<String>,
@@ -215,6 +229,10 @@ impl fmt::Display for Failure {
 impl Undo {
     pub fn is_empty(&self) -> bool {
         self.restored.is_empty() && self.removed.is_empty()
+    }
+
+    pub fn is_being_written(&self) -> bool {
+        self.began.is_some() && self.apply.is_none()
     }
 
     fn lines(&self) -> Vec<String> {

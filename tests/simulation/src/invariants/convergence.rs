@@ -6,9 +6,9 @@ use anyhow::{Context, ensure};
 use skep_backend::Swarm;
 use skep_backend::control::LocalState;
 use skep_proto::model::autoscale::Autoscale;
-use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
-use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
+use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::UpdateState;
+use skep_proto::model::stack::release::Release;
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
 
@@ -27,8 +27,8 @@ pub fn check(world: &World) -> anyhow::Result<()> {
     managers(world, state)?;
     let tasks: Vec<&Task> = state.tasks().filter(|task| task.status.state == TaskState::Running).collect();
     world.members().try_for_each(|(machine, node)| member(world, machine, node, state, &tasks))?;
-    // A release may wait for an operator, but its apply ends, and may remove the service that waits.
-    no_apply_is(ApplyStage::Running, state)?;
+    // A release may wait for an operator, but its undo is written, and may remove the service that waits.
+    no_release(state, |release| release.state.failure().is_some_and(|failure| failure.undo.is_being_written()))?;
     let stack_waits = stack_waits(world, state);
     state
         .services()
@@ -61,14 +61,13 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
         ensure!(is_held || mode == ServiceMode::Replicated { replicas: min }, "{name} is idle and {mode:?}");
     }
     // The leader ends an apply whose manager was cut off, but only after a minute.
-    no_apply_is(ApplyStage::Storing, state)?;
+    no_release(state, |release| release.state.is_open() && release.pending > 0)?;
     check(world)
 }
 
-fn no_apply_is(stage: ApplyStage, state: &Observed) -> anyhow::Result<()> {
-    for document in state.documents().named_with_prefix(&Kind::Apply.prefix()) {
-        ensure!(document.read::<ApplyRecord>()?.stage != stage, "{} is {stage:?}", document.path);
-    }
+fn no_release(state: &Observed, is_being_written: fn(&Release) -> bool) -> anyhow::Result<()> {
+    let found = super::releases::all(state)?.into_iter().find(is_being_written);
+    ensure!(found.is_none(), "{found:?} is still being written");
     Ok(())
 }
 

@@ -65,7 +65,7 @@ impl Invariant for Releases {
         self.seemed_stable.extend(of_stack.filter(seems_stable).map(|task| task.spec.containers[0].image.clone()));
         for document in state.documents().named_with_prefix(&Kind::Release.path(STACK, "")) {
             let earlier = before.documents().get(document.id);
-            if earlier.is_some_and(|earlier| earlier.meta.version == document.meta.version) {
+            if earlier.is_some_and(|earlier| earlier.content == document.content) {
                 continue;
             }
             let (release, earlier): (Release, Option<Release>) =

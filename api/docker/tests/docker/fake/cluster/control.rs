@@ -428,6 +428,10 @@ impl Documents for World {
         unimplemented!("the Docker face follows events")
     }
 
+    async fn transact(&self, _: Vec<skep_backend::stacks::Step>) -> Result<(), ControlError> {
+        unimplemented!("applies are tested with the real core")
+    }
+
     async fn put_document(&self, _: Document) -> Result<Arc<Document>, ControlError> {
         unimplemented!("the Docker face has no documents")
     }

@@ -1,0 +1,226 @@
+//! Writes an accepted apply: its release, its revision and its changes, as one transaction.
+//!
+//! An apply needs several if it is larger than an entry of the log, or if its services must wait for the policies of
+//! their namespace. The first one then holds the release and the revision, and the release counts the changes that are
+//! [pending](Release::pending). If this manager dies before the last one, the leader fails the release as incomplete.
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use skep_backend::stacks::{Draft, Step};
+use skep_backend::state::{ClusterState, Followed};
+use skep_backend::{ControlError, Documents};
+use skep_io::thread::Workers;
+use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::stack::release::{Release, State};
+use skep_proto::model::{FileKind, ServiceSpec};
+use skep_wire::convert::encode;
+
+use crate::change::{Change, Object};
+use crate::decide::Apply;
+use crate::release::begin::NewRelease;
+use crate::release::{self, Beginnings, StoredRelease};
+use crate::stacks::internal;
+use crate::{StackError, earlier, pods, revisions};
+
+/// Of one transaction. An entry of the log has room for 3 MiB.
+const MAX_CHANGES: usize = 1000;
+const MAX_BYTES: usize = 2 << 20;
+/// The removal of a secret or config writes it once more for its author, up to this size.
+const REMOVAL_BYTES: usize = 64 << 10;
+/// Attempts at a transaction whose objects the leader changes at the same time, as it does during their updates.
+const TRIES: usize = 20;
+
+pub struct Transactions {
+    stack: String,
+    release: Release,
+    /// What the stack's releases had begun when the apply was decided.
+    seen: Beginnings,
+    /// The stack has no revision, so its releases are those of a stack that was removed.
+    is_first: bool,
+    changes: Vec<Change>,
+    /// How many of them are written; `None` before the first transaction.
+    written: Option<usize>,
+    /// Secrets and configs that only displaced revisions needed. Another stack may use one, which then stays.
+    pub unneeded: Vec<Change>,
+}
+
+pub struct Transaction {
+    pub steps: Vec<Step>,
+    /// How many changes are written after it.
+    pub written: usize,
+    pub is_last: bool,
+}
+
+impl Transactions {
+    pub fn of(Apply { release, revision, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
+        let NewRelease { stack, release, replaced, seen, is_first } = release;
+        let configs = revision.iter().flat_map(revisions::pack);
+        let mut all =
+            Vec::from_iter(configs.map(|(name, part)| Change::new(name, Object::File(FileKind::Config, part))));
+        let prefix = Kind::Undo.path(&stack, &format!("{}.", release.number));
+        let is_overwritten = |path: &str| path[prefix.len()..].parse().is_ok_and(|at: usize| at < replaced.len());
+        let stale = state.documents(&prefix).into_iter().filter(|part| !is_overwritten(&part.path));
+        all.extend(stale.map(|part| Change::new(&*part.path, Object::NoDocument)));
+        let parts = replaced.iter().enumerate();
+        all.extend(parts.map(|(at, part)| Change::new(format!("{prefix}{at}"), Object::Document(part.content()))));
+        all.extend(changes);
+        Self { stack, release, seen, is_first, changes: all, written: None, unneeded }
+    }
+
+    /// Returns the number of the release. After the first transaction, a failure is the verdict on it.
+    pub async fn run(self, documents: Arc<dyn Documents>, workers: Workers) -> Result<u64, StackError> {
+        let mut this = Arc::new(self);
+        loop {
+            let result = Self::write_next(&this, &*documents, workers).await;
+            let (written, is_last) = match result {
+                Ok(progress) => progress,
+                Err(error) if this.written.is_none() => return Err(error),
+                Err(error) => return this.give_up(&*documents, &error.to_string()).await,
+            };
+            let before = this.written.unwrap_or(0);
+            Arc::get_mut(&mut this).expect("the worker has ended").written = Some(written);
+            if is_last {
+                break;
+            }
+            for change in &this.changes[before..written] {
+                if let Err(why) = until_included(change, &*documents).await {
+                    return this.give_up(&*documents, &why).await;
+                }
+            }
+        }
+        for change in &this.unneeded {
+            if let Ok(Some(step)) = change.step(&*documents.state())
+                && let Err(error) = documents.transact(vec![step]).await
+            {
+                tracing::debug!(stack = this.stack, %error, "{} has failed", change.describe());
+            }
+        }
+        Ok(this.release.number)
+    }
+
+    async fn write_next(this: &Arc<Self>, to: &dyn Documents, workers: Workers) -> Result<(usize, bool), StackError> {
+        for attempt in 0..TRIES {
+            // A smaller transaction meets fewer changes of others.
+            let limit = (MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1);
+            let (state, own) = (to.current_state().await?, Arc::clone(this));
+            let next = workers.run(move || own.next(&*state, limit)).await.map_err(internal)?;
+            let Transaction { steps, written, is_last } = next?;
+            match to.transact(steps).await {
+                Ok(()) => return Ok((written, is_last)),
+                Err(ControlError::OutOfSequence) => {}
+                // The next attempt finds the object gone, or the release that came first.
+                Err(ControlError::NotFound { .. } | ControlError::NameConflict(_)) if attempt == 0 => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(ControlError::FailedPrecondition("the stack is changed too often by others: apply again".into()).into())
+    }
+
+    /// The next transaction, with at most `limit` changes. Pure.
+    pub fn next(&self, state: &dyn ClusterState, limit: usize) -> Result<Transaction, StackError> {
+        let (start, mut bytes) = (self.written.unwrap_or(0), self.release.content().0.len());
+        let (mut steps, mut written, mut must_wait) = (Vec::new(), start, false);
+        for change in self.changes[start..].iter().take(limit) {
+            let is_namespace = matches!(change.wanted, Object::Namespace(_));
+            bytes += size(change, state);
+            if (must_wait && !is_namespace) || (bytes > MAX_BYTES && written > start) {
+                break;
+            }
+            steps.extend(change.step(state).map_err(|why| self.failure(&format!("{}: {why}", change.describe())))?);
+            (written, must_wait) = (written + 1, is_namespace);
+        }
+        let pending = (self.changes.len() - written).max(must_wait.into());
+        let release = Release { pending, ..self.release.clone() };
+        let mut all = if self.written.is_none() { self.begin(&release, state)? } else { self.go_on(&release, state)? };
+        all.extend(earlier::announce(state, &self.stack, &release));
+        all.extend(steps);
+        Ok(Transaction { steps: all, written, is_last: pending == 0 })
+    }
+
+    /// Creates the release. It also writes the open releases and the last one as they are, so that the transaction is
+    /// refused if another apply or an undo begins first.
+    fn begin(&self, release: &Release, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
+        let stack = &self.stack;
+        let all = StoredRelease::all(state, stack);
+        if release::is_changing(state, stack) || !release::beginnings(&all).is_subset(&self.seen) {
+            return Err(StackError::Conflict(stack.clone()));
+        }
+        let (path, last) = (Release::path(stack, release.number), all.last().map(|last| last.release.number));
+        let is_replaced = |other: &str| self.is_first || other == path;
+        let replaced = state.documents(&Kind::Release.path(stack, "")).into_iter().filter(|one| is_replaced(&one.path));
+        let guards = all.iter().filter(|one| one.release.state.is_open() || Some(one.release.number) == last);
+        let guards = guards.map(|one| &one.document).filter(|document| !is_replaced(&document.path));
+        let mut steps = Vec::from_iter(replaced.map(|one| Step::RemoveDocument(one.id, one.meta.version)));
+        steps.extend(guards.map(|one| Step::Put(Draft::new(Some(one), one.path.clone(), one.content.clone()))));
+        steps.push(Step::Put(Draft::new(None, path, release.content())));
+        Ok(steps)
+    }
+
+    fn go_on(&self, release: &Release, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
+        let own = self.unfinished(state).ok_or_else(|| self.failure("its release has ended"))?;
+        let mut services = self.changes[..self.written.unwrap_or(0)].iter().filter(|one| one.service().is_some());
+        // `docker stack rm` is at work.
+        if let Some(Change { name, .. }) = services.find(|one| state.service_named(&one.name).is_none()) {
+            return Err(self.failure(&format!("the service {name} was removed during the apply, which stopped there")));
+        }
+        Ok(vec![Step::Put(Draft::update(&own.document, release))])
+    }
+
+    /// Its release, unless a client has cancelled it or the leader has given it up.
+    fn unfinished(&self, state: &dyn ClusterState) -> Option<StoredRelease> {
+        let one = StoredRelease::numbered(state, &self.stack, self.release.number)?;
+        let is_own = one.release.pending == (self.changes.len() - self.written?).max(1);
+        (is_own && one.release.state == State::Running).then_some(one)
+    }
+
+    fn failure(&self, why: &str) -> StackError {
+        let outcome = if self.written.is_none() { "; nothing was changed: apply again" } else { "" };
+        ControlError::FailedPrecondition(format!("{why}{outcome}")).into()
+    }
+
+    /// If this fails too, the leader ends the release after a while.
+    async fn give_up(&self, documents: &dyn Documents, why: &str) -> Result<u64, StackError> {
+        let state = documents.current_state().await?;
+        if let Some(own) = self.unfinished(&*state) {
+            let ended = earlier::stop(&*state, &self.stack, why);
+            documents.transact([vec![own.incomplete(why, state.now())], ended].concat()).await?;
+        }
+        Ok(self.release.number)
+    }
+
+    #[cfg(test)]
+    pub fn note(&mut self, done: &Transaction) {
+        self.written = Some(done.written);
+    }
+}
+
+/// More than the bytes of a change in the log. A stored service has its previous spec too.
+fn size(change: &Change, state: &dyn ClusterState) -> usize {
+    let of_spec = |spec: &ServiceSpec| encode(spec).len();
+    let present = || {
+        let service = state.service_named(&change.name)?;
+        Some(of_spec(&service.spec) + service.previous.as_ref().map_or(0, |previous| of_spec(&previous.spec)))
+    };
+    512 + match &change.wanted {
+        Object::Service { spec, .. } => of_spec(&spec.0) + present().unwrap_or(0),
+        Object::NoService(_) => present().unwrap_or(0),
+        Object::File(_, content) => content.data.0.len(),
+        Object::Document(content) => content.0.len(),
+        Object::Namespace(pods) => pods.content().0.len(),
+        Object::Stack(new) => state.stack(&change.name).map_or(0, |old| old.with((**new).clone()).content().0.len()),
+        Object::NoFile(..) => REMOVAL_BYTES,
+        Object::Network(_) | Object::NoNamespace {} | Object::NoNetwork(_) | Object::NoDocument => 0,
+    }
+}
+
+/// Waits until nodes are sent the policies of a namespace. Any other change is in force at once.
+async fn until_included(change: &Change, documents: &dyn Documents) -> Result<(), String> {
+    let Object::Namespace(_) = change.wanted else { return Ok(()) };
+    let Followed { mut state, changes } = documents.follow();
+    let mut changes = std::pin::pin!(changes.take_until(tokio::time::sleep(pods::INCLUSION_TIMEOUT)));
+    while !pods::is_included(&*state, &change.name) {
+        state = changes.next().await.ok_or_else(|| format!("{}: {}", change.describe(), pods::NOT_INCLUDED))?.state;
+    }
+    Ok(())
+}
