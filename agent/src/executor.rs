@@ -233,6 +233,14 @@ pub trait Executor: Send + Sync + 'static {
         true
     }
 
+    /// The status with which the task answers a page there; `None` without an answer.
+    ///
+    /// # Cancel safety
+    /// Safe.
+    async fn answer(&self, _task: TaskId, _page: &skep_proto::model::awaited_ports::Page) -> Option<u16> {
+        Some(200)
+    }
+
     /// Stops the containers: stop signal, grace, SIGKILL. Returns when they have ended.
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError>;
 

@@ -1,8 +1,17 @@
-//! The TCP ports on which containers listen.
+//! The TCP ports on which containers listen, and the pages that they answer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use skep_proto::model::awaited_ports::Page;
+use skep_proto::model::engine::Container;
+use skep_runner::Owner;
 
 use crate::NodeEngine;
+
+/// An apply waits for it. A page that is slower is not asked of new tasks.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl NodeEngine {
     /// By id, without containers that do not run.
@@ -18,6 +27,23 @@ impl NodeEngine {
             }
         }
         found
+    }
+
+    /// See [`skep_proto::model::survey::Survey::answered`].
+    pub(super) async fn answered(&self, pages: &BTreeMap<String, Vec<Page>>) -> BTreeMap<String, BTreeSet<String>> {
+        let of_container = async |container: Container| {
+            let id = container.config.id.to_string();
+            let sandbox = self.runner.network.sandbox(Owner::of(&container.config)).await?;
+            let address = sandbox.mesh_address()?;
+            let ask = async |page: &Page| {
+                let status = skep_runner::page::status(&sandbox.netns, address, page, PAGE_TIMEOUT).await;
+                status.filter(|status| *status < 500).map(|_| page.route.clone())
+            };
+            let routes = join_all(pages[&id].iter().map(ask)).await;
+            Some((id, routes.into_iter().flatten().collect()))
+        };
+        let containers = self.runner.containers.select(|config| pages.contains_key(&config.id.to_string()));
+        join_all(containers.into_iter().map(of_container)).await.into_iter().flatten().collect()
     }
 }
 

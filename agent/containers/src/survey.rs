@@ -26,7 +26,7 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
 
 impl NodeEngine {
     pub(super) async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
-        let SurveyQuery { listening, paths, volumes, devices, project, written } = query;
+        let SurveyQuery { listening, pages, paths, digests, volumes, devices, project, written } = query;
         let container = |plain: &Container| {
             let found = FoundContainer {
                 id: plain.config.id.to_string(),
@@ -60,14 +60,23 @@ impl NodeEngine {
         let volumes = volumes.into_iter().filter_map(volume).collect();
         let paths = move || paths.into_iter().filter_map(|path| find(&path).map(|found| (path, found))).collect();
         let paths = skep_io::task::spawn_blocking(paths).await;
+        let digests = move || digests.into_iter().filter_map(|path| digest(&path).map(|found| (path, found))).collect();
         Ok(Survey {
+            digests: skep_io::task::spawn_blocking(digests).await.unwrap_or_default(),
             listening,
+            answered: self.answered(&pages).await,
             paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?,
             volumes,
             containers,
             devices: self.runner.containers.described_devices(devices).await,
         })
     }
+}
+
+fn digest(path: &str) -> Option<skep_proto::digest::Digest> {
+    let limit = skep_proto::model::survey::MAX_COMPARED_BYTES;
+    std::fs::metadata(path).ok().filter(|found| found.is_file() && found.len() <= limit)?;
+    Some(skep_proto::digest::Digest::of(&std::fs::read(path).ok()?))
 }
 
 /// Follows links, as a bind mount does.

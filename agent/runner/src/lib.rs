@@ -25,6 +25,7 @@ mod locks;
 mod mounts;
 pub mod network;
 mod owner;
+pub mod page;
 mod release;
 pub mod sandbox_socket;
 mod start;

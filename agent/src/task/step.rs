@@ -29,7 +29,7 @@
 //! | ended, and a client, a reboot or the policy asks for a start; or stopped by a client | restart, when that is due |
 //! | unhealthy after it was ready, while another replica serves | recycle |
 //! | not healthy | wait |
-//! | a port is awaited, also beyond its time | probe |
+//! | a port is awaited, also beyond its time; or a page fails | probe; with data, a failing page does not delay `running` |
 //! | absent after its start | report shutdown, so that it is replaced |
 
 use skep_proto::model::status::Reason;
@@ -99,6 +99,15 @@ pub enum Ports {
     Awaited(u16),
     /// Their time is over. The task fails for this reason, unless it restarts in place or holds data.
     Closed(Reason),
+    /// They are open, but a page is not answered as before the update. The managers judge that.
+    Failing(Reason),
+}
+
+impl Situation {
+    /// The task before one with data has stopped, so keeping requests from this one would serve nobody.
+    pub fn may_serve(&self) -> bool {
+        self.ports == Ports::Open || (self.holds_data && matches!(self.ports, Ports::Failing(_)))
+    }
 }
 
 /// The next step.
@@ -173,6 +182,7 @@ fn keep_up(situation: &Situation) -> Option<Step> {
                 Some(Step::Recycle)
             }
             Some(HealthStatus::Starting | HealthStatus::Unhealthy) => Some(Step::Wait),
+            _ if situation.may_serve() && situation.reached < TaskState::Running => None,
             Some(HealthStatus::Healthy) | None => (situation.ports != Ports::Open).then_some(Step::Probe),
         },
         Containers::Absent => Some(Outcome::of(TaskState::Shutdown)),
@@ -228,8 +238,8 @@ fn bring_up(situation: &Situation) -> Step {
             Some(HealthStatus::Starting) => Step::Wait,
             // It is reported as failed after its end, so that no replacement shares its volumes.
             _ if matches!(situation.ports, Ports::Closed(_)) && !situation.holds_data => Step::Stop,
-            _ if situation.ports != Ports::Open && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
-            _ if situation.ports != Ports::Open => Step::Probe,
+            _ if !situation.may_serve() && reached < TaskState::Starting => Outcome::of(TaskState::Starting),
+            _ if !situation.may_serve() => Step::Probe,
             Some(HealthStatus::Healthy | HealthStatus::Unhealthy) | None => Outcome::of(TaskState::Running),
         },
         Containers::Running(_) => Step::Wait,
@@ -267,7 +277,7 @@ pub(super) fn reason_of_end(situation: &Situation, exit: &Exit) -> Option<Reason
         Ports::Awaited(port) if situation.reached < TaskState::Running => {
             failure(exit).or(Some(Reason::NotListening { port, seconds: 0, has_ended: true }))
         }
-        Ports::Awaited(_) | Ports::Open => failure(exit),
+        Ports::Awaited(_) | Ports::Open | Ports::Failing(_) => failure(exit),
     }
 }
 

@@ -109,6 +109,7 @@ async fn a_routed_task_runs_once_all_its_ports_accept_and_fails_if_they_never_do
     let assign = |id, ports: &[u16]| {
         let mut routed = task(id, TaskState::Running);
         routed.awaited = Some(skep_proto::model::awaited_ports::AwaitedPorts {
+            pages: Vec::new(),
             ports: ports.to_vec(),
             timeout: 2 * SLOW,
             published: Vec::new(),

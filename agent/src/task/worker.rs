@@ -251,7 +251,7 @@ impl Worker {
         let started_at = if is_healthy { (deps.clock)() } else { self.runs.restarted_at.unwrap_or(self.status.at) };
         let started_at = matches!(self.situation.ports, Ports::Awaited(_)).then_some(started_at);
         let ports = tokio::select! {
-            ports = ports::probe(&deps, task, started_at, is_healthy) => ports,
+            ports = ports::probe(&deps, task, started_at, is_healthy, self.situation.ports.clone()) => ports,
             () = self.wait() => return,
         };
         if let Ports::Closed(reason) = &ports

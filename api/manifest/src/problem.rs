@@ -51,8 +51,10 @@ pub struct References {
     pub set: BTreeSet<String>,
     /// Unset or empty, with or without a default.
     pub valueless: BTreeSet<String>,
-    /// The value names an optional file of variables that does not exist.
+    /// The value names an optional file of variables that does not exist, or files without any.
     pub lacks_file: bool,
+    /// The value names files of variables, which leave these empty.
+    pub empty_in_files: BTreeSet<String>,
     /// Unset and without a default.
     unset: Vec<String>,
 }

@@ -133,7 +133,7 @@ pub fn decide(
         refusals: [missing, plan.refusals.clone(), invalid].concat(),
         allowances: plan.allowances.clone(),
         doubts: plan.doubts.clone(),
-        warnings: [warnings, crate::pods::hidden_services(state, wanted)].concat(),
+        warnings: [warnings, crate::first_start::warnings(&plan), crate::pods::hidden_services(state, wanted)].concat(),
         ..Answer::default()
     };
     answer.refusals.extend(crate::consent::missing(&plan.losses, request));
@@ -163,6 +163,8 @@ pub fn decide(
         source: request.source.clone(),
         author: remarks.author,
         summary: plan.summary(),
+        changes: plan.outline(),
+        is_for_run: wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_for_run),
         wanted: whole,
         completed_before: one_offs::completed(history.last(), state),
         ..Revision::default()

@@ -12,6 +12,7 @@ mod credentials;
 mod decide;
 mod earlier;
 pub mod files;
+mod first_start;
 pub mod follow;
 pub mod inventory;
 mod kept_images;

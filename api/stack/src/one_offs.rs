@@ -1,8 +1,10 @@
-//! One-offs in an apply: those that have failed run again, and a rollback repeats none that had completed. Pure.
+//! One-offs in an apply: those that have failed or whose data is gone run again, and a rollback repeats none that had
+//! completed. Pure.
 
 use std::collections::BTreeSet;
 
 use skep_backend::state::ClusterState;
+use skep_plan::directives::LifeCycle;
 use skep_plan::{Field, Fields, Observed, Plan, Step, Wanted};
 use skep_proto::model::dependency::Condition;
 use skep_proto::model::task::RestartCondition;
@@ -23,11 +25,24 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
     let waiting = waiting.filter(|service| service.clearance.is_some_and(|own| !own.is_cleared));
     let changed = written(plan).map(|(_, spec)| spec.clone());
     let needed = awaited_one_offs(&Vec::from_iter(changed.chain(waiting.map(|service| service.spec.clone()))));
-    let mut again = Vec::new();
+    let (mut again, stack, all) = (Vec::new(), state.stack(&wanted.name).unwrap_or_default(), specs(wanted));
+    let run_once = BTreeSet::from_iter(one_offs(&all).map(|spec| &spec.annotations.name));
     for (name, seen) in observed.services.iter().filter(|(name, _)| wanted.services.contains_key(*name)) {
         let Some(service) = state.service_named(name) else { continue };
         let step_has_failed = service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run.has_failed);
-        if (step_has_failed || (needed.contains(name) && has_given_up(&service, state))) && !is_written(plan, name) {
+        let has_steps = !service.spec.task.pre_deploy.is_empty();
+        let why = match () {
+            () if step_has_failed && has_steps => "its pre-deploy step has failed, and runs again",
+            () if step_has_failed => "it waits for a pre-deploy step that has failed, and is tried again",
+            () if needed.contains(name) && has_given_up(&service, state) => "it has failed, and runs again",
+            () if !stack.was_emptied_after(&service) => continue,
+            () if has_steps => "storage of the stack was emptied, so its pre-deploy steps run again",
+            () if run_once.contains(name) && has_completed(&service, state) => {
+                "storage of the stack was emptied, so it runs again"
+            }
+            () => continue,
+        };
+        if !is_written(plan, name) {
             let (mut spec, count) = (seen.spec.clone(), service.spec.task.force_update);
             spec.task.force_update = count + 1;
             let fields = vec![Field::forced_update(count, count + 1)];
@@ -39,8 +54,7 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
                 fields,
                 replaces_tasks: true,
             });
-            let what = if step_has_failed { "its pre-deploy step" } else { "it" };
-            plan.notes.push(format!("service {name}: {what} has failed, and runs again"));
+            plan.notes.push(format!("service {name}: {why}"));
         }
     }
     let is_later = |step: &Step| !matches!(step, Step::MakeNetwork { .. } | Step::MakeFile { .. });
@@ -90,8 +104,15 @@ pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
         || (!states.is_empty() && states.iter().all(|state| *state == TaskState::Complete))
 }
 
+/// With the restart policy that each has in the cluster. The spec of a file without `restart` has that of Swarm.
 fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
-    wanted.services.values().cloned().collect()
+    let mut specs = Vec::from_iter(wanted.services.values().cloned());
+    for spec in specs.iter_mut().filter(|spec| !spec.is_exposed()) {
+        if wanted.directives.life_cycles.get(&spec.annotations.name) == Some(&LifeCycle::ComposeDefault) {
+            spec.task.restart.get_or_insert_default().condition = RestartCondition::None;
+        }
+    }
+    specs
 }
 
 /// For [`Revision::completed_before`]: the one-offs of the last revision that have completed.

@@ -5,12 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::change::{Change, Restore};
 
 /// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
-/// find a condition met by the other's old one.
+/// find a condition met by the other's old one. Those with pre-deploy steps come as early as they can, so that the others
+/// find the steps that they wait for.
 pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<String>) {
     for services in changes.chunk_by_mut(Change::is_like).filter(|alike| alike[0].service().is_some()) {
         let depths =
             depths(services.iter().map(|one| (one.name.clone(), one.dependencies().cloned().collect())).collect());
         services.sort_by_key(|one| depths.get(&one.name).copied().unwrap_or(usize::MAX));
+        let mut first = BTreeSet::new();
+        for one in services.iter().rev() {
+            if first.contains(&one.name) || one.service().is_some_and(|spec| !spec.task.pre_deploy.is_empty()) {
+                first.extend(one.dependencies().chain([&one.name]).cloned());
+            }
+        }
+        services.sort_by_key(|one| !first.contains(&one.name));
         for one in services.iter_mut().filter(|_| is_rollback) {
             one.restore = Some(Restore { has_completed: completed.contains(&one.name) });
         }

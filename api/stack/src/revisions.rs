@@ -53,6 +53,12 @@ pub struct Revision {
     /// The changes in words.
     #[serde(default)]
     pub summary: String,
+    /// The services that it has changed, and how.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub changes: String,
+    /// It has only added a service without replicas, for `skep service run`. A rollback does not count it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_run: bool,
     /// A rollback skips it. Without a verdict, a label of its config says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
@@ -80,10 +86,11 @@ impl Revision {
 
     /// Where a rollback without a number goes: to the newest revision that did not fail and that the stack has left.
     pub fn previous(revisions: &[Self]) -> Option<&Self> {
-        let is_current = revisions.last().is_some_and(|last| !last.is_partly_replaced);
-        let mut sound = revisions.iter().rev().skip(usize::from(is_current)).filter(|revision| !revision.failed);
+        let releases = revisions.iter().rev().filter(|revision| !revision.is_for_run);
+        let current = releases.clone().next().filter(|last| !last.is_partly_replaced);
+        let mut sound = releases.skip(usize::from(current.is_some())).filter(|revision| !revision.failed);
         // An apply from another checkout may have changed nothing but the paths of the files.
-        let current = revisions.last().filter(|_| is_current).map(Self::essence);
+        let current = current.map(Self::essence);
         sound.clone().find(|revision| Some(revision.essence()) != current).or_else(|| sound.next())
     }
 

@@ -173,6 +173,7 @@ impl Stacks {
         }
         if is_compose && let Some(surveys) = self.surveys.as_deref() {
             release::ports::record(surveys, &*self.documents.state(), &containers, &mut apply.changes).await;
+            release::ports::record_pages(surveys, &*self.documents.state(), &mut apply.changes).await;
         }
         let mut services = apply.changes.iter().filter_map(Change::service);
         answer.warnings.extend(services.find_map(|spec| skep_backend::gateway::terms(spec, &*self.documents.state())));
@@ -283,8 +284,14 @@ impl Stacks {
             Ok((ReleaseStatus::of(state, &StoredRelease { document, release }, now), steps))
         });
         let (mut status, steps) = read.await?;
-        if let (State::Succeeded, Some(surveys)) = (&status.state, self.surveys.as_deref()) {
-            release::ports::note_dead_routes(surveys, &*self.documents.state(), &mut status.services).await;
+        match (&status.state, self.surveys.as_deref(), &*self.documents.state()) {
+            (State::Succeeded, Some(surveys), state) => {
+                release::ports::note_dead_routes(surveys, state, &mut status.services).await;
+            }
+            (State::Running, Some(surveys), state) => {
+                release::ports::note_other_ports(surveys, state, &mut status.services).await;
+            }
+            _ => {}
         }
         if let Some(Step::Put(draft)) = steps.into_iter().next().map(|action| action.step) {
             match self.documents.put_document(draft.into_document()).await {

@@ -112,7 +112,7 @@ impl Cluster {
         let next = apply.next(&*self.state(), limit)?;
         self.execute(Step::Together(next.steps.clone()).into())?;
         apply.note(&next);
-        Ok(next.is_last)
+        Ok(next.pending == 0)
     }
 
     /// Writes an apply, before the leader has seen any of it.

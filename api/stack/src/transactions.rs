@@ -13,7 +13,7 @@ use skep_backend::{ControlError, Documents};
 use skep_io::thread::Workers;
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::stack::release::{Release, State};
-use skep_proto::model::{FileKind, ServiceSpec};
+use skep_proto::model::{FileKind, ServiceSpec, Version};
 use skep_wire::convert::encode;
 
 use crate::change::{Change, Object};
@@ -49,7 +49,8 @@ pub struct Transaction {
     pub steps: Vec<Step>,
     /// How many changes are written after it.
     pub written: usize,
-    pub is_last: bool,
+    /// See [`Release::pending`].
+    pub pending: usize,
 }
 
 impl Transactions {
@@ -100,15 +101,32 @@ impl Transactions {
     }
 
     async fn write_next(this: &Arc<Self>, to: &dyn Documents, workers: Workers) -> Result<(usize, bool), StackError> {
+        // Those whose answer was lost with a leader, each with the version of the release before it.
+        let mut in_doubt: Vec<(Version, usize, (usize, bool))> = Vec::new();
+        let release = |state: &dyn ClusterState| StoredRelease::numbered(state, &this.stack, this.release.number);
+        let is_lost = |error: &ControlError| {
+            this.written.is_some() && matches!(error, ControlError::NoLeader | ControlError::Timeout)
+        };
         for attempt in 0..TRIES {
+            let state = match to.current_state().await {
+                Err(error) if is_lost(&error) => continue,
+                state => state?,
+            };
+            let own = release(&*state).map(|own| (own.document.meta.version, own.release.pending));
+            let (version, present) = own.unwrap_or_default();
+            if let Some((.., done)) =
+                in_doubt.iter().find(|(before, pending, _)| *before < version && *pending == present)
+            {
+                return Ok(*done);
+            }
             // A smaller transaction meets fewer changes of others.
-            let limit = (MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1);
-            let (state, own) = (to.current_state().await?, Arc::clone(this));
+            let (limit, own) = ((MAX_CHANGES >> attempt.saturating_sub(TRIES / 2)).max(1), Arc::clone(this));
             let next = workers.run(move || own.next(&*state, limit)).await.map_err(internal)?;
-            let Transaction { steps, written, is_last } = next?;
+            let Transaction { steps, written, pending } = next?;
             match to.transact(steps).await {
-                Ok(()) => return Ok((written, is_last)),
+                Ok(()) => return Ok((written, pending == 0)),
                 Err(ControlError::OutOfSequence) => {}
+                Err(error) if is_lost(&error) => in_doubt.push((version, pending, (written, pending == 0))),
                 // The next attempt finds the object gone, or the release that came first.
                 Err(ControlError::NotFound { .. } | ControlError::NameConflict(_)) if attempt == 0 => {}
                 Err(error) => return Err(error.into()),
@@ -119,6 +137,10 @@ impl Transactions {
 
     /// The next transaction, with at most `limit` changes. Pure.
     pub fn next(&self, state: &dyn ClusterState, limit: usize) -> Result<Transaction, StackError> {
+        // First, because the changes of another apply would be reported as those of a client.
+        if self.written.is_none() {
+            self.check_order(state)?;
+        }
         let (start, mut bytes) = (self.written.unwrap_or(0), self.release.content().0.len());
         let (mut steps, mut written, mut must_wait) = (Vec::new(), start, false);
         for change in self.changes[start..].iter().take(limit) {
@@ -132,20 +154,16 @@ impl Transactions {
         }
         let pending = (self.changes.len() - written).max(must_wait.into());
         let release = Release { pending, ..self.release.clone() };
-        let mut all = if self.written.is_none() { self.begin(&release, state)? } else { self.go_on(&release, state)? };
+        let mut all = if self.written.is_none() { self.begin(&release, state) } else { self.go_on(&release, state)? };
         all.extend(earlier::announce(state, &self.stack, &release));
         all.extend(steps);
-        Ok(Transaction { steps: all, written, is_last: pending == 0 })
+        Ok(Transaction { steps: all, written, pending })
     }
 
     /// Creates the release. It also writes the open releases and the last one as they are, so that the transaction is
     /// refused if another apply or an undo begins first.
-    fn begin(&self, release: &Release, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
-        let stack = &self.stack;
-        let all = StoredRelease::all(state, stack);
-        if release::is_changing(state, stack) || !release::beginnings(&all).is_subset(&self.seen) {
-            return Err(StackError::Conflict(stack.clone()));
-        }
+    fn begin(&self, release: &Release, state: &dyn ClusterState) -> Vec<Step> {
+        let (stack, all) = (&self.stack, StoredRelease::all(state, &self.stack));
         let (path, last) = (Release::path(stack, release.number), all.last().map(|last| last.release.number));
         let is_replaced = |other: &str| self.is_first || other == path;
         let replaced = state.documents(&Kind::Release.path(stack, "")).into_iter().filter(|one| is_replaced(&one.path));
@@ -154,7 +172,16 @@ impl Transactions {
         let mut steps = Vec::from_iter(replaced.map(|one| Step::RemoveDocument(one.id, one.meta.version)));
         steps.extend(guards.map(|one| Step::Put(Draft::new(Some(one), one.path.clone(), one.content.clone()))));
         steps.push(Step::Put(Draft::new(None, path, release.content())));
-        Ok(steps)
+        steps
+    }
+
+    /// Refuses the apply if another one or an undo has begun since it was decided.
+    fn check_order(&self, state: &dyn ClusterState) -> Result<(), StackError> {
+        let begun = release::beginnings(&StoredRelease::all(state, &self.stack));
+        if release::is_changing(state, &self.stack) || !begun.is_subset(&self.seen) {
+            return Err(StackError::Conflict(self.stack.clone()));
+        }
+        Ok(())
     }
 
     fn go_on(&self, release: &Release, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
@@ -223,4 +250,72 @@ async fn until_included(change: &Change, documents: &dyn Documents) -> Result<()
         state = changes.next().await.ok_or_else(|| format!("{}: {}", change.describe(), pods::NOT_INCLUDED))?.state;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+
+    use async_trait::async_trait;
+    use skep_proto::model::{Document, DocumentId};
+
+    use super::*;
+    use crate::testing::Cluster;
+
+    /// Its leader dies during the second transaction, after that has taken effect or before.
+    struct Failover {
+        cluster: Mutex<(Cluster, usize)>,
+        takes_effect: bool,
+    }
+
+    #[async_trait]
+    impl Documents for Failover {
+        fn state(&self) -> Arc<dyn ClusterState> {
+            self.cluster.lock().unwrap().0.state()
+        }
+
+        async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
+            Ok(self.state())
+        }
+
+        fn follow(&self) -> Followed {
+            Followed { state: self.state(), changes: futures_util::stream::empty().boxed() }
+        }
+
+        async fn put_document(&self, _: Document) -> Result<Arc<Document>, ControlError> {
+            unreachable!("an apply writes only transactions")
+        }
+
+        async fn remove_document(&self, _: DocumentId, _: Version) -> Result<(), ControlError> {
+            unreachable!("an apply writes only transactions")
+        }
+
+        async fn transact(&self, steps: Vec<Step>) -> Result<(), ControlError> {
+            let (cluster, count) = &mut *self.cluster.lock().unwrap();
+            *count += 1;
+            if *count != 2 || self.takes_effect {
+                cluster.execute(Step::Together(steps).into())?;
+            }
+            if *count == 2 { Err(ControlError::Timeout) } else { Ok(()) }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_large_apply_continues_under_the_next_leader() {
+        for takes_effect in [true, false] {
+            let mut cluster = Cluster::new();
+            let names = Vec::from_iter((0..6).map(|n| format!("c{n}")));
+            let configs = String::from_iter(names.iter().map(|name| format!("{name}: {{content: x}}, ")));
+            let text =
+                format!("services: {{a: {{image: x, configs: [{}]}}}}\nconfigs: {{{configs}}}", names.join(", "));
+            let mut request = cluster.request(&text);
+            request.contents.iter_mut().flatten().for_each(|content| content.data.0.resize(900 << 10, b'x'));
+            let apply = Transactions::of(cluster.decide(&request).apply.unwrap(), &*cluster.state());
+            let documents = Arc::new(Failover { cluster: Mutex::new((cluster, 0)), takes_effect });
+            assert_eq!(apply.run(documents.clone(), Workers::INLINE).await.unwrap(), 1);
+            let (cluster, count) = &*documents.cluster.lock().unwrap();
+            assert_eq!((cluster.failures().len(), cluster.services().len()), (0, 1));
+            assert_eq!(*count, if takes_effect { 3 } else { 4 });
+        }
+    }
 }

@@ -5,6 +5,9 @@ use std::process::ExitCode;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use skep_client::commands::{self as client, Connection};
 
+#[cfg(test)]
+#[cfg(node)]
+mod advice;
 mod completion;
 pub mod help;
 #[cfg(node)]

@@ -40,11 +40,11 @@ impl Action {
         match self {
             Self::Scale { service, replicas } => scale(service, &replicas.to_string()),
             Self::SetImage { service, image } => set_image(service, &quote(image)),
-            Self::Restart { service } => format!("docker service update --force {}", quote(service)),
-            Self::Rollback { service } => format!("docker service rollback {}", quote(service)),
-            Self::Remove { service } => format!("docker service rm {}", quote(service)),
+            Self::Restart { service } => format!("skep service update --force {}", quote(service)),
+            Self::Rollback { service } => format!("skep service rollback {}", quote(service)),
+            Self::Remove { service } => format!("skep service rm {}", quote(service)),
             Self::SetAvailability { node, availability } => {
-                format!("docker node update --availability {} {}", availability.as_str(), quote(node))
+                format!("skep node update --availability {} {}", availability.as_str(), quote(node))
             }
         }
     }
@@ -62,11 +62,11 @@ impl Action {
 }
 
 fn scale(service: &str, replicas: &str) -> String {
-    format!("docker service scale {}={replicas}", quote(service))
+    format!("skep service scale {}={replicas}", quote(service))
 }
 
 fn set_image(service: &str, image: &str) -> String {
-    format!("docker service update --image {image} {}", quote(service))
+    format!("skep service update --image {image} {}", quote(service))
 }
 
 mod availability {
@@ -91,8 +91,8 @@ mod tests {
     #[test]
     fn a_command_quotes_what_a_shell_would_interpret() {
         let image = |image: &str| Action::SetImage { service: "web".into(), image: image.into() }.command();
-        assert_eq!(image("nginx:1.29@sha256:ab"), "docker service update --image nginx:1.29@sha256:ab web");
-        assert_eq!(image("a'b; rm x"), r"docker service update --image 'a'\''b; rm x' web");
+        assert_eq!(image("nginx:1.29@sha256:ab"), "skep service update --image nginx:1.29@sha256:ab web");
+        assert_eq!(image("a'b; rm x"), r"skep service update --image 'a'\''b; rm x' web");
         assert_eq!(quote(""), "''");
     }
 
@@ -101,7 +101,7 @@ mod tests {
         let scale = Action::Scale { service: "web".into(), replicas: 3 };
         assert_eq!(
             (scale.command().as_str(), scale.template().as_str()),
-            ("docker service scale web=3", "docker service scale web={replicas}")
+            ("skep service scale web=3", "skep service scale web={replicas}")
         );
     }
 }

@@ -58,6 +58,8 @@ impl<'a> Extensions<'a> {
         all.restarts_in_place = *restarts_in_place;
         if let Some(UpdateConfig {
             awaited_ports, parallelism: _, delay: _, failure_action: _, monitor: _, max_failure_ratio: _, order: _,
+            // A client may be repairing a site that has failed since the apply.
+            awaited_pages: _,
         }) = update {
             all.awaited_ports = awaited_ports;
         }

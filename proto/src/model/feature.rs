@@ -83,6 +83,10 @@ pub enum Feature {
     SharedPorts,
     /// An apply is a transaction, and no manager looks for its record.
     Transactions,
+    /// The services of a stack wait for its pre-deploy steps.
+    Phases,
+    /// An update is judged by the answers of its tasks.
+    JudgedAnswers,
 }
 
 impl Feature {
@@ -116,7 +120,7 @@ impl Feature {
             | Self::Revocations
             | Self::BackupWarnings
             | Self::PathProbes => 16,
-            Self::SharedPorts | Self::Transactions => 17,
+            Self::SharedPorts | Self::Transactions | Self::Phases | Self::JudgedAnswers => 17,
         }
     }
 

@@ -68,7 +68,7 @@ impl Advice {
     }
 
     pub fn logs(service: &str) -> Self {
-        Self::command("Read its logs", format!("docker service logs --tail 50 {}", quote(service)))
+        Self::command("Read its logs", format!("skep service logs --tail 50 {}", quote(service)))
     }
 
     pub fn text(text: &str) -> Self {

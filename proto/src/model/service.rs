@@ -122,6 +122,8 @@ pub struct UpdateConfig {
     /// Ports of the container behind published ones that accepted connections before the update. A new task is ready
     /// once they do again. An apply sets them. Stored since cluster version 16.
     pub awaited_ports: Vec<u16>,
+    /// The same for pages that were answered without an error. Stored since cluster version 17.
+    pub awaited_pages: Vec<super::awaited_ports::Page>,
 }
 
 // `decode` and the API refuse NaN, so equality is total.
@@ -135,7 +137,8 @@ impl UpdateConfig {
 
     /// Whether these are the settings that `skep apply` gives a service whose file has none.
     pub fn is_of_apply(&self) -> bool {
-        *self == Self { awaited_ports: self.awaited_ports.clone(), ..Self::of_apply(self.order) }
+        let Self { awaited_ports, awaited_pages, .. } = self.clone();
+        *self == Self { awaited_ports, awaited_pages, ..Self::of_apply(self.order) }
     }
 }
 
@@ -150,6 +153,7 @@ impl Default for UpdateConfig {
             max_failure_ratio: 0.0,
             order: UpdateOrder::StopFirst,
             awaited_ports: Vec::new(),
+            awaited_pages: Vec::new(),
         }
     }
 }

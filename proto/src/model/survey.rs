@@ -5,9 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::awaited_ports::Page;
 use super::compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use super::engine::{Container, ContainerRestart};
 use super::mount_source::MountSource;
+use crate::digest::Digest;
+
+/// A larger file is data, and no configuration.
+pub const MAX_COMPARED_BYTES: u64 = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -15,7 +20,13 @@ pub struct SurveyQuery {
     /// Ids of containers.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub listening: BTreeSet<String>,
+    /// By the id of a container, the pages to ask it for.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pages: BTreeMap<String, Vec<Page>>,
     pub paths: BTreeSet<String>,
+    /// Paths of files whose content is to be compared.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub digests: BTreeSet<String>,
     pub volumes: BTreeSet<String>,
     /// Names of CDI devices.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -34,7 +45,13 @@ pub struct Survey {
     /// By running container, the TCP ports on which it listens on all addresses.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub listening: BTreeMap<String, BTreeSet<u16>>,
+    /// By container, the routes whose pages it answers without an error of the server.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub answered: BTreeMap<String, BTreeSet<String>>,
     pub paths: BTreeMap<String, FoundPath>,
+    /// Without files above [`MAX_COMPARED_BYTES`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub digests: BTreeMap<String, Digest>,
     pub volumes: BTreeMap<String, FoundVolume>,
     pub containers: Vec<FoundContainer>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

@@ -82,6 +82,19 @@ pub struct RouteTraffic {
 }
 
 impl Tally {
+    pub fn of(all: impl Iterator<Item = Counts>) -> Self {
+        let mut sum = Self::default();
+        all.for_each(|counts| sum.add(Self { requests: counts.requests(), failures: counts.failures() }));
+        sum
+    }
+
+    /// What a total has gained.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        let gained = u64::saturating_sub;
+        Self { requests: gained(self.requests, earlier.requests), failures: gained(self.failures, earlier.failures) }
+    }
+
     pub fn add(&mut self, other: Self) {
         self.requests = self.requests.saturating_add(other.requests);
         self.failures = self.failures.saturating_add(other.failures);

@@ -173,6 +173,8 @@ table! {
         "What the tasks wait for; `depends_on` of a Compose file sets it";
     START_TIMEOUT_LABEL = "skep.start-timeout", [Service], seconds(0, DAY), "3m", Stack,
         "The time in which a new task must listen on the ports of its routes, and on published ones; with `0s` it is ready at its start";
+    JUDGE_ANSWERS_LABEL = "skep.judge-answers", [Service], Choice(&["true", "false"]), "true", Stack,
+        "With `false`, a release of a Compose file does not fail for errors that the service answers on its routes";
     CONTAINER_NAME_LABEL = "skep.container-name", [Service], Text("a name"), "", Stack,
         "A name for the container of its task; `container_name` of a Compose file sets it";
     REACHABLE_LABEL = "skep.reachable", [Service], Choice(&["healthy", "started"]), "healthy", Stack,

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
 use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::awaited_ports::Page;
 use skep_proto::model::container::{Healthcheck, MountKind};
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::status::Reason;
@@ -45,6 +46,7 @@ struct Run {
     /// The task in whose network namespace it is.
     network: TaskId,
     process: JoinHandle<()>,
+    began: Instant,
 }
 
 impl Engine {
@@ -65,6 +67,24 @@ impl Engine {
     pub fn listening(&self) -> BTreeMap<String, BTreeSet<u16>> {
         let tasks = Vec::from_iter(lock(&self.runs).keys().copied());
         tasks.into_iter().map(|task| (ContainerId::of_task(task, 0).to_string(), self.ports(task))).collect()
+    }
+
+    /// The routes of those pages that its containers answer without an error.
+    pub fn answered(&self, pages: &BTreeMap<String, Vec<Page>>) -> BTreeMap<String, BTreeSet<String>> {
+        let tasks = Vec::from_iter(lock(&self.runs).keys().copied());
+        let of_task = |task| {
+            let (id, pages) = pages.get_key_value(&ContainerId::of_task(task, 0).to_string())?;
+            let good = pages.iter().filter(|page| self.status(task, page).is_some_and(|status| status < 500));
+            Some((id.clone(), good.map(|page| page.route.clone()).collect()))
+        };
+        tasks.into_iter().filter_map(of_task).collect()
+    }
+
+    fn status(&self, task: TaskId, page: &Page) -> Option<u16> {
+        self.ports(task).get(&page.port)?;
+        let runs = lock(&self.runs);
+        let Run { program, began, .. } = runs.get(&task)?;
+        program.answers.iter().rfind(|(_, after)| began.elapsed() >= *after).map(|(status, _)| *status)
     }
 
     fn ports(&self, task: TaskId) -> BTreeSet<u16> {
@@ -101,7 +121,7 @@ impl Engine {
             self.node.set_health(id, HealthStatus::Starting);
         }
         let process = tokio::spawn(own.run(unit.clone(), program.clone()));
-        lock(&self.runs).insert(id, Run { unit: unit.clone(), program, network, process });
+        lock(&self.runs).insert(id, Run { unit: unit.clone(), program, network, process, began: Instant::now() });
     }
 
     async fn run(self: Arc<Self>, unit: TaskUnit, program: Program) {
@@ -242,6 +262,10 @@ impl Executor for Engine {
 
     async fn accepts(&self, task: TaskId, port: u16) -> bool {
         self.ports(task).contains(&port)
+    }
+
+    async fn answer(&self, task: TaskId, page: &Page) -> Option<u16> {
+        self.status(task, page)
     }
 
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {

@@ -185,9 +185,20 @@ fn assignments(state: &State, node: NodeId) -> Vec<AssignmentChange> {
 
 #[async_trait]
 impl Surveys for Machines {
-    async fn survey(&self, nodes: Vec<NodeId>, _: &SurveyQuery) -> BTreeMap<NodeId, Survey> {
+    async fn survey(&self, nodes: Vec<NodeId>, query: &SurveyQuery) -> BTreeMap<NodeId, Survey> {
         let asked = self.all.iter().filter(|one| nodes.contains(&one.id) && one.is_on());
-        asked.map(|one| (one.id, Survey { listening: one.engine.listening(), ..Survey::default() })).collect()
+        asked
+            .map(|one| {
+                (
+                    one.id,
+                    Survey {
+                        listening: one.engine.listening(),
+                        answered: one.engine.answered(&query.pages),
+                        ..Survey::default()
+                    },
+                )
+            })
+            .collect()
     }
 
     async fn image_volumes(&self, reference: &str, _: Option<RegistryAuth>) -> Option<Vec<String>> {

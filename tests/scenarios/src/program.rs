@@ -9,6 +9,8 @@ use skep_proto::model::ContainerSpec;
 pub struct Program {
     /// The port, and how long after its start it listens.
     pub listens: Option<(u16, Duration)>,
+    /// The status of its answers from each of these times on.
+    pub answers: Vec<(u16, Duration)>,
     pub exits: Option<(i32, Duration)>,
     /// It exits with 1 after a second, unless this service of the stack listens by then.
     pub needs: Option<String>,
@@ -25,6 +27,7 @@ impl Default for Program {
     fn default() -> Self {
         Self {
             listens: Some((80, Duration::ZERO)),
+            answers: vec![(200, Duration::ZERO)],
             exits: None,
             needs: None,
             healthy: Duration::ZERO..Duration::MAX,
@@ -77,6 +80,7 @@ impl Program {
             ["works"] => {}
             ["listens", "on", port] => self.listens = Some((port.parse()?, after)),
             ["never", "listens"] => self.listens = None,
+            ["answers", status] => self.answers.push((status.parse()?, after)),
             ["exits", "with", code] => self.exits = Some((code.parse()?, after)),
             ["needs", service] => self.needs = Some(service.into()),
             ["is", "healthy"] => self.healthy.start = after,

@@ -9,11 +9,14 @@ use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use skep_agent::executor::Cause;
 use skep_backend::control::ServiceUpdate;
+use skep_backend::stacks::Draft;
 use skep_backend::stacks::Step as Write;
 use skep_backend::{ControlError, Documents};
 use skep_core::admission::services;
 use skep_io::thread::Workers;
 use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::document::Stored;
+use skep_proto::model::stack::Stack;
 use skep_proto::model::{Availability, Labels, ServiceMode};
 use skep_stack::Stacks;
 
@@ -180,6 +183,13 @@ impl Shell {
             ["skep", "stack", "rm"] => {
                 self.stacks.cancel(STACK).await?;
                 self.remove_stack()
+            }
+            ["skep", "stack", "files", "reset", _] => {
+                let state = self.cluster.state();
+                let (path, stack) =
+                    (Stack::path(STACK), Stack { emptied_at: state.index() + 1, ..state.stack(STACK)? });
+                let draft = Draft::new(state.document(&path).as_deref(), path, stack.content());
+                self.cluster.change(|world| world.execute(Write::Put(draft).into()))
             }
             ["skep", "node", "update", "--availability", availability, node] => {
                 let id = self.machines.named(node)?.id;

@@ -87,13 +87,13 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     // Manual drift is reported, preserved across another change, and reverted on request.
     lab.docker("m1", "service scale --detach demo_web=2").unwrap();
     let said = project.apply(&file, &[]).unwrap();
-    assert!(said.contains("Replicas: 2, the files say 1") && said.contains("no changes"), "{said}");
+    assert!(said.contains("replicas: 2, the files say 1") && said.contains("no changes"), "{said}");
     let diff = project.skep(&["stack", "diff", "--stack", "demo", "-f", path, "-o", "json"]).unwrap();
     let diff: Value = serde_json::from_str(&diff).unwrap();
     assert_eq!(diff["drift"][0]["service"], "demo_web");
     assert_eq!(diff["changes"].as_array().unwrap().len(), 0);
     let said = project.apply(&file, &["--force"]).unwrap();
-    assert!(said.contains("Replicas: 2 -> 1"), "{said}");
+    assert!(said.contains("replicas: 2 -> 1"), "{said}");
 
     // Roll back to the first revision with its files, and prune objects that are no longer wanted.
     let said = project.skep(&["stack", "rollback", "-d", "demo", "1"]).unwrap();

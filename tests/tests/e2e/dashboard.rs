@@ -87,7 +87,7 @@ fn an_action_is_carried_out_and_sent_to_open_pages(lab: &Lab, browser: &Visitor)
     let (head, _) = browser.send("POST /do", &own, form).unwrap();
     assert!(head.starts_with("HTTP/1.0 303") && head.contains("location: /services/web"), "{head}");
     let note = browser.page("/services/web").unwrap();
-    assert!(note.contains("docker service scale web=2") && note.contains("Undo"), "{note}");
+    assert!(note.contains("skep service scale web=2") && note.contains("Undo"), "{note}");
     lab.wait_for_running("m1", "web", 2);
     let mut message = String::new();
     while !message.contains("2/2 tasks") {

@@ -84,7 +84,7 @@ fn manifests_are_pinned_as_well(shop: &Shop<'_>, image: &str, dir: &Path) {
     assert!(apply(&file).contains("no changes"));
     let three = shop.import("m1", "three");
     let changed = apply(&file);
-    assert!(changed.contains("Image: shop/app:1@sha256:"), "{changed}");
+    assert!(changed.contains("image: shop/app:1@sha256:"), "{changed}");
     shop.wait_for("shop_app", &three);
 
     let pod = r#"{"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "pod"}, "spec": {"replicas": 0,

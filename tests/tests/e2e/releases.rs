@@ -1,5 +1,10 @@
 //! Releases that must not take a site down, and the rollback after them.
 
+use std::io::Write;
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
 use skep_tests::images::load_busybox;
 use skep_tests::load::Load;
 use skep_tests::{Lab, eventually};
@@ -142,4 +147,70 @@ fn a_prune_keeps_the_images_of_revisions_and_the_names_of_containers() {
     let refusal = lab.skep("m1", "stack rollback --dry-run shop 2").unwrap_err().to_string();
     assert!(refusal.contains("needs the image 127.0.0.1:1/web:2@"), "{refusal}");
     lab.skep("m1", "stack rollback -d shop 1").unwrap();
+}
+
+/// Its first page answers with `FIRST`, and `/cgi-bin/other` with `OTHER`.
+const SITE: &str = r#"
+services:
+  web:
+    image: busybox:test
+    x-route: http://shop.test
+    stop_signal: SIGKILL
+    environment: [FIRST, OTHER]
+    command:
+      - sh
+      - -c
+      - |
+        mkdir -p /www/cgi-bin; cd /www/cgi-bin
+        printf '#!/bin/sh\necho "Status: %s"; echo\n' "$$FIRST" >index.cgi
+        printf '#!/bin/sh\necho "Status: %s"; echo\n' "$$OTHER" >other
+        chmod +x *; exec httpd -f -p 80 -h /www
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn a_release_that_answers_with_errors_is_undone() {
+    let (lab, dir) = (Lab::up(1, 0, &[]), tempfile::tempdir().unwrap());
+    load_busybox(&lab);
+    std::fs::write(dir.path().join("compose.yml"), format!("name: shop\n{SITE}")).unwrap();
+    let skep = |words: &[&str], first: &str, other: &str| {
+        let mut command = lab.skep_command("m1", words);
+        let output = command.current_dir(dir.path()).envs([("FIRST", first), ("OTHER", other)]).output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned())
+    };
+    let (good, bad) = ("200 OK", "500 Broken");
+    let (code, said) = skep(&["apply"], good, good);
+    assert!(code == Some(0) && said.contains("has succeeded\n  shop_web: http://shop.test\n"), "{said}");
+
+    // A run has what the file says now, and leaves the service alone.
+    let (code, said) = skep(&["service", "run", "web", "sh", "-c", "echo $OTHER"], good, bad);
+    assert!(code == Some(0) && said.ends_with("500 Broken\n"), "{said}");
+    let (code, said) = skep(&["service", "run", "--deployed", "web", "sh", "-c", "echo $OTHER"], good, bad);
+    assert_eq!((code, said.as_str()), (Some(0), "200 OK\n"));
+
+    let address = format!("{}:80", lab.address("m1"));
+    let is_done = AtomicBool::new(false);
+    let visit = |path: &str| {
+        let mut failures = 0;
+        while !is_done.load(Ordering::Relaxed) {
+            let mut stream = TcpStream::connect(&address).unwrap();
+            write!(stream, "GET {path} HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n").unwrap();
+            failures += usize::from(!std::io::read_to_string(stream).unwrap().starts_with("HTTP/1.1 200"));
+            std::thread::sleep(Duration::from_millis(50));
+        }
+        failures
+    };
+    crate::routes::wait_for_answers(&lab, "http://shop.test/");
+    let (first, other, failures) = std::thread::scope(|scope| {
+        let visitors = ["/", "/cgi-bin/other"].map(|path| scope.spawn(move || visit(path)));
+        let outcomes = [(bad, good), (good, bad)].map(|(first, other)| skep(&["apply"], first, other));
+        is_done.store(true, Ordering::Relaxed);
+        let [first, other] = outcomes;
+        (first, other, visitors.map(|visitor| visitor.join().unwrap()))
+    });
+    assert!(first.0 == Some(1) && first.1.contains("it answers shop.test with 500"), "{first:?}");
+    assert!(other.0 == Some(1) && other.1.contains("requests have failed, and before it 0 of"), "{other:?}");
+    assert!(failures[0] == 0 && failures[1] > 0, "{failures:?}");
+    let variables = &lab.inspect("m1", "service", "shop_web").unwrap()["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"];
+    assert_eq!(*variables, serde_json::json!(["FIRST=200 OK", "OTHER=200 OK"]));
 }

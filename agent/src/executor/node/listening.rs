@@ -16,6 +16,8 @@ use tokio::time::timeout;
 
 /// For the connection, and again for the program's reaction.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The first request of a new task may have to load its application.
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `pid` is a process in the network namespace `netns`, which is `None` for that of this process.
 pub(super) async fn accepts(netns: Option<&Path>, pid: u32, address: SocketAddr) -> bool {

@@ -320,6 +320,11 @@ impl Executor for NodeExecutor {
         listening::accepts(Some(&sandbox.netns), pid, (address, port).into()).await
     }
 
+    async fn answer(&self, task: TaskId, page: &skep_proto::model::awaited_ports::Page) -> Option<u16> {
+        let sandbox = self.runner.network.sandbox(self.owner_of_network(task)).await?;
+        skep_runner::page::status(&sandbox.netns, sandbox.mesh_address()?, page, listening::PAGE_TIMEOUT).await
+    }
+
     async fn stop(&self, unit: &TaskUnit) -> Result<Exit, ExecutorError> {
         let exit = self.stop_all(unit).await?;
         self.undo_files_of_step(unit).await;

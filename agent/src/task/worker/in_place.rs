@@ -15,7 +15,7 @@ use tracing::{info, warn};
 
 use super::{AWAITED_PAUSE, Retry, Worker, awaited_ports, boot_order, unwanted};
 use crate::executor::{Cause, Containers, Exit};
-use crate::task::step::{self, Goal, Ports, Step};
+use crate::task::step::{self, Goal, Ports, Situation, Step};
 
 /// Docker's pauses: the first one, doubled up to the longest, and the first one again after a good run.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -116,7 +116,7 @@ impl Worker {
             return None;
         }
         let (pod, (phase, reason)) = match &self.situation.containers {
-            Containers::Running(running) => (&running.pod, readiness(running.health, &self.situation.ports)),
+            Containers::Running(running) => (&running.pod, readiness(running.health, &self.situation)),
             Containers::Ended(exit) => match step::step(&self.situation) {
                 Step::Restart(Cause::Stopped) => (&exit.pod, (TaskPhase::Stopped, None)),
                 Step::Restart(Cause::Exited) => {
@@ -131,6 +131,10 @@ impl Worker {
         let mut container = pod.as_ref().and_then(|pod| pod.containers.first().cloned()).unwrap_or_default();
         container.is_ready = phase == TaskPhase::Ready;
         container.last_run = self.runs.last.as_ref().map(|(run, _)| *run);
+        // The store forgets a reason only together with a change of the container's status.
+        if let Some(reason @ Reason::BadAnswer { .. }) = &reason {
+            container.message = reason.to_string();
+        }
         if phase == TaskPhase::BackingOff {
             container.state = Some(PodContainerState::BackingOff);
         }
@@ -231,13 +235,15 @@ impl Worker {
     }
 }
 
-fn readiness(health: Option<HealthStatus>, ports: &Ports) -> (TaskPhase, Option<Reason>) {
-    match (health, ports) {
+fn readiness(health: Option<HealthStatus>, situation: &Situation) -> (TaskPhase, Option<Reason>) {
+    match (health, &situation.ports) {
         (Some(HealthStatus::Unhealthy), _) => {
             (TaskPhase::Unready, Some(Reason::Unhealthy { is_out_of_memory: false, detail: String::new() }))
         }
         (_, Ports::Closed(reason)) => (TaskPhase::Unready, Some(reason.clone())),
         (Some(HealthStatus::Starting), _) | (_, Ports::Awaited(_)) => (TaskPhase::Unready, None),
+        (_, Ports::Failing(reason)) if situation.may_serve() => (TaskPhase::Ready, Some(reason.clone())),
+        (_, Ports::Failing(reason)) => (TaskPhase::Unready, Some(reason.clone())),
         (Some(HealthStatus::Healthy) | None, Ports::Open) => (TaskPhase::Ready, None),
     }
 }

@@ -43,7 +43,7 @@ pub fn page(cx: &Context<'_>, only: &str) -> Markup {
             thead { tr { th { "Node" } th { "Tasks" } th { "CPU, last hour" } th { "Memory, last hour" } th { "Reserved by tasks" } th {} } }
             tbody #nodes { @for (i, slots) in slots_on(overview, &nodes) { (row(cx, i, &slots)) } }
         } }
-        details.more { summary { "Add a node" } p { "Run this on a manager. It prints the command for the new host:" } (command("docker swarm join-token worker")) }
+        details.more { summary { "Add a node" } p { "Run this on a manager. It prints the command for the new host:" } (command("skep swarm join-token worker")) }
     }
 }
 

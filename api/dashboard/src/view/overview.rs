@@ -57,7 +57,7 @@ fn first_service() -> Markup {
     html! {
         section.empty {
             h2 { "Start a first service" }
-            (command("docker service create --name hello --replicas 2 -p 8080:80 skep/whoami"))
+            (command("skep service create --name hello --replicas 2 -p 8080:80 skep/whoami"))
             p.quiet { "Or apply a Compose file or a Kubernetes manifest:" }
             (command("skep apply -f compose.yaml"))
         }

@@ -90,7 +90,7 @@ fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
                         tbody { @for (from, tasks) in places.iter().take(SLOTS) { (row(cx, service, *from, tasks)) } }
                     }
                 }
-                @if places.len() > SLOTS { p { (SLOTS) " of " (places.len()) " are shown: " (command(&format!("docker service ps {}", quote(service.name())))) } }
+                @if places.len() > SLOTS { p { (SLOTS) " of " (places.len()) " are shown: " (command(&format!("skep service ps {}", quote(service.name())))) } }
             }
         },
     )
@@ -155,7 +155,7 @@ fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Markup {
 
 fn logs(service: &ServiceOverview) -> Markup {
     let name = service.name();
-    let follow = format!("docker service logs -f --tail 100 {}", quote(name));
+    let follow = format!("skep service logs -f --tail 100 {}", quote(name));
     html! {
         section #logs data-logs={ "/logs/" (name) } {
             div.head {

@@ -28,7 +28,7 @@ pub fn page(cx: &Context<'_>) -> Markup {
             @if failing > 0 { label.check { input type="checkbox" data-only="bad"; " Only the " (failing) " that " (if failing == 1 { "needs" } else { "need" }) " attention" } }
             @if overview.services.len() > MAX_SERVICES { span.quiet { (MAX_SERVICES) " of " (number(overview.services.len())) ", those that need attention first" } }
         }
-        @if services.is_empty() { p.quiet { "No services yet. " (command("docker service create --name hello -p 8080:80 skep/whoami")) } }
+        @if services.is_empty() { p.quiet { "No services yet. " (command("skep service create --name hello -p 8080:80 skep/whoami")) } }
         @else {
             div.wide { table.list #services {
                 thead { tr { th { "Service" } th { "Tasks" } th { "Image" } th { "Ports" } th { "Updated" } } }

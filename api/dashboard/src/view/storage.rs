@@ -70,7 +70,7 @@ pub fn page(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> M
                     td { (image.nodes.join(", ")) }
                 } } }
             } }
-            @if unused > 0 { p.quiet { (count(unused, "image")) " without containers. On a node, this removes them there:" } (command("docker image prune --all")) }
+            @if unused > 0 { p.quiet { (count(unused, "image")) " without containers. On a node, this removes them there:" } (command("skep image prune --all")) }
         }
     }
 }

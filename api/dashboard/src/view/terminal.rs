@@ -13,7 +13,7 @@ pub fn page(cx: &Context<'_>, task: &Task, container: &str) -> Markup {
             noscript { "A terminal needs JavaScript." }
         }
         p.quiet { "Ctrl-Shift-Escape leaves the terminal. The same in your own:" }
-        (command(&format!("docker exec -it {} sh", &container[..12.min(container.len())])))
+        (command(&format!("skep exec -it {} sh", &container[..12.min(container.len())])))
         script src="/term.js" defer {}
     }
 }

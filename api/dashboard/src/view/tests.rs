@@ -140,7 +140,7 @@ fn a_viewer_sees_commands_but_neither_buttons_nor_values_of_variables() {
         assert!(!page.contains("<button>") && !page.contains("/terminal/"), "{page}");
     }
     let service = &pages(&snapshot, Role::Viewer)[2];
-    assert!(service.contains("docker service rollback web") && service.contains("PASSWORD"), "{service}");
+    assert!(service.contains("skep service rollback web") && service.contains("PASSWORD"), "{service}");
     let operator = &pages(&snapshot, Role::Operator)[2];
     assert!(!operator.contains("secret"), "{operator}");
     assert!(pages(&snapshot, Role::Admin)[2].contains("--password=secret"));
@@ -152,7 +152,7 @@ fn a_cluster_without_services_says_how_to_start_one() {
     let empty = Snapshot::of(World::new(&["m1"]).overview());
     let loads = ContainerLoads::new();
     let cx = Context { snapshot: &empty, role: Role::Viewer, path: "/", loads: &loads };
-    assert!(overview::page(&cx).0.contains("docker service create --name hello"));
+    assert!(overview::page(&cx).0.contains("skep service create --name hello"));
 }
 
 #[test]

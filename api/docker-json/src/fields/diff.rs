@@ -96,6 +96,20 @@ pub fn shown(path: &[String]) -> String {
     rest.join(".")
 }
 
+impl Field {
+    /// The rest of its path, if it is a field of the first container.
+    pub fn of_container(&self) -> Option<&[String]> {
+        let [task, container, rest @ ..] = &self.path[..] else { return None };
+        (task == "TaskTemplate" && container == "ContainerSpec").then_some(rest)
+    }
+
+    /// The name of the variable that it is.
+    pub fn variable(&self) -> Option<&str> {
+        let [list, name] = self.of_container()? else { return None };
+        (list == "Env").then_some(name)
+    }
+}
+
 /// A value for the user. Text has no quotation marks.
 pub fn value_shown(value: Option<&Value>) -> String {
     match value {

@@ -196,6 +196,7 @@ fn read_update(update: json::UpdateConfig) -> Result<UpdateConfig, RequestError>
         },
         max_failure_ratio: max_failure_ratio.0,
         awaited_ports: Vec::new(),
+        awaited_pages: Vec::new(),
         order: match order.as_str() {
             "" | "stop-first" => UpdateOrder::StopFirst,
             "start-first" => UpdateOrder::StartFirst,

@@ -28,6 +28,7 @@ pub fn show(view: &TaskView) -> json::Task {
             message: task.status.description().into_owned(),
             err: task.status.error(),
             reason: task.status.reason.clone(),
+            stopped: task.is_stopped() && !task.status.state.is_terminal(),
             container_status: named.then(|| json::ContainerStatus {
                 container_id: container.map(|id| id.to_string()).unwrap_or_default(),
                 pid: view.vitals.pid,

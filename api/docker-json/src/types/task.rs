@@ -46,6 +46,9 @@ pub struct TaskStatus {
     /// skep's extension: `Err` as data. Clients read it with [`TaskStatus::reason`].
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "known_reason")]
     pub reason: Option<Reason>,
+    /// skep's extension: a client has stopped the container of a task that keeps its state.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stopped: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_status: Option<ContainerStatus>,
     pub port_status: PortStatus,

@@ -76,7 +76,9 @@ fn in_profiles(tree: &Rc<Node>, profiles: &[String], inactive: &mut Vec<String>,
     let is_in_force = |service: &Entry, problems: &mut Problems| {
         let Some(node) = service.value.get("profiles") else { return true };
         let wanted = texts(node, "profiles", problems);
-        wanted.is_empty() || wanted.iter().any(|p| profiles.contains(p)) || profiles.iter().any(|p| p == "*")
+        // For Compose, no choice is the choice of the empty name.
+        let is_chosen = |p: &String| profiles.contains(p) || (p.is_empty() && profiles.is_empty());
+        wanted.is_empty() || wanted.iter().any(is_chosen) || profiles.iter().any(|p| p == "*")
     };
     let mut keep = |entry: &Entry, problems: &mut Problems| match &entry.value.value {
         Value::Mapping(services) if entry.key == "services" => {

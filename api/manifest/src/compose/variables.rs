@@ -91,6 +91,7 @@ pub(super) fn used(declared: &[Entry], services: &[StackService], problems: &Pro
             for name in &found.valueless {
                 used.unset.entry(name.clone()).or_default().insert((service.clone(), part(path)));
             }
+            used.empty_in_files.extend(found.empty_in_files.iter().map(|name| (service.clone(), name.clone())));
             if found.lacks_file {
                 used.lacking_files.insert(service.clone());
             }

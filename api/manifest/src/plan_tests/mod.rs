@@ -88,7 +88,7 @@ fn a_change_lists_each_field() {
     );
     let text = plan(&new, &observed, PRUNE).to_string();
     let expected = "~ change service demo_db\n    variable A: (hidden) -> (none)\n    variable B: (none) -> (hidden)\n\
-        ~ change service demo_web\n    label com.docker.stack.image: nginx -> nginx:2\n    Replicas: 2 -> 3\n    Image: nginx:latest -> nginx:2\n\
+        ~ change service demo_web\n    replicas: 2 -> 3\n    image: nginx:latest -> nginx:2\n\
         stack demo: 2 to change\n";
     assert_eq!(text, expected);
 }
@@ -122,7 +122,7 @@ fn changes_outside_of_the_files_are_kept_and_reported_until_forced() {
     let nothing = plan(&same, &observed, PRUNE);
     assert_eq!(
         nothing.to_string(),
-        "! service demo_web was changed outside of the files and keeps the change; --force undoes it:\n    Replicas: 5, the files say 2\nstack demo: no changes\n"
+        "! service demo_web was changed outside of the files and keeps the change; --force undoes it:\n    replicas: 5, the files say 2\nstack demo: no changes\n"
     );
     let image = wanted(
         "services: {web: {image: 'nginx:2', deploy: {replicas: 2}}, db: {image: mysql:8, environment: {A: 1}}}\n",
@@ -139,7 +139,7 @@ fn changes_outside_of_the_files_are_kept_and_reported_until_forced() {
     assert_eq!(spec.to_json()["Mode"]["Replicated"]["Replicas"], 2);
     assert!(back.drift.is_empty());
     let scaled = wanted(&TWO.replace("replicas: 2", "replicas: 3"));
-    assert!(plan(&scaled, &observed, PRUNE).to_string().contains("Replicas: 5 -> 3"), "the files changed later");
+    assert!(plan(&scaled, &observed, PRUNE).to_string().contains("replicas: 5 -> 3"), "the files changed later");
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         }
         Some(_) => Advice::command(
             &format!("See the tasks of {other}"),
-            format!("docker service ps --no-trunc {}", quote(other)),
+            format!("skep service ps --no-trunc {}", quote(other)),
         ),
     }];
     if service.is_paused() {

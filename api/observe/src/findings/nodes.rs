@@ -39,7 +39,7 @@ pub fn find_managers(overview: &Overview) -> Option<Finding> {
         cause: "If another one fails, containers continue to run, but nothing can be changed.".into(),
         advice: vec![
             Advice::text(BRING_BACK),
-            Advice::command("Or make another node a manager", "docker node promote NODE"),
+            Advice::command("Or make another node a manager", "skep node promote NODE"),
         ],
         ..Finding::new(Code::QuorumAtRisk, Object::Cluster)
     })
@@ -168,8 +168,8 @@ fn down(overview: &Overview, node: &NodeOverview, has_rejoined: bool) -> Finding
 /// The command that removes a node. A manager must be demoted first, also with `--force`.
 fn removal(node: &NodeOverview, reference: &str) -> String {
     let reference = quote(reference);
-    let demote = if node.is_manager() { format!("docker node demote {reference} && ") } else { String::new() };
-    format!("{demote}docker node rm --force {reference}")
+    let demote = if node.is_manager() { format!("skep node demote {reference} && ") } else { String::new() };
+    format!("{demote}skep node rm --force {reference}")
 }
 
 fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
@@ -190,7 +190,7 @@ fn several_down(overview: &Overview, lost: &[&NodeOverview]) -> Finding {
             Advice::command("Check the connections between the nodes", "skep doctor"),
             Advice::command(
                 "If a host is gone for good, remove its node; demote a manager first",
-                "docker node rm --force NODE",
+                "skep node rm --force NODE",
             ),
         ],
         since: lost.iter().map(|node| node.node.meta.updated_at).max().unwrap_or(Timestamp(0)),
@@ -286,7 +286,7 @@ mod tests {
         let mut world = World::new(&["m1", "w1", "w1"]);
         world.nodes[1].state = NodeState::Down;
         let found = find_nodes(&world.overview()).remove(0);
-        assert_eq!(found.advice[0].command, format!("docker node rm --force {}", world.nodes[1].id));
+        assert_eq!(found.advice[0].command, format!("skep node rm --force {}", world.nodes[1].id));
         assert!(found.advice.iter().all(|advice| !advice.command.ends_with("w1")), "{:?}", found.advice);
     }
 
@@ -297,7 +297,7 @@ mod tests {
         let found = find_nodes(&world.overview());
         assert_eq!((found.len(), found[0].problem.as_str()), (4, "Node w2 is down"));
         let commands = HashSet::<&str>::from_iter(found[1..].iter().map(|one| one.advice[0].command.as_str()));
-        assert!(world.nodes[1..4].iter().all(|old| commands.contains(&*format!("docker node rm --force {}", old.id))));
+        assert!(world.nodes[1..4].iter().all(|old| commands.contains(&*format!("skep node rm --force {}", old.id))));
     }
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
         let mut world = World::new(&["m1", "m2", "m3"]);
         world.node("m3").state = NodeState::Down;
         let found = find_nodes(&world.overview()).remove(0);
-        assert_eq!(found.advice[1].command, "docker node demote m3 && docker node rm --force m3");
+        assert_eq!(found.advice[1].command, "skep node demote m3 && skep node rm --force m3");
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
         return None;
     }
     let (name, word) = (service.name(), quote(service.name()));
-    let see_tasks = Advice::command("See the state of its tasks", format!("docker service ps --no-trunc {word}"));
+    let see_tasks = Advice::command("See the state of its tasks", format!("skep service ps --no-trunc {word}"));
     let unknown = nodes_with(overview, own_tasks(service).filter(|task| may_serve(overview, task)));
     if !unknown.is_empty() {
         return Some(Finding {

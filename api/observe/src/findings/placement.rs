@@ -69,10 +69,10 @@ fn missing_label(overview: &Overview, service: &ServiceOverview, cause: &str) ->
             short: format!("no node has the label {key}={value}"),
             cause: format!("{cause}{others}"),
             advice: vec![
-                Advice::command("Label a node", format!("docker node update --label-add {label} {}", quote(node))),
+                Advice::command("Label a node", format!("skep node update --label-add {label} {}", quote(node))),
                 Advice::command(
                     "Or remove the constraint",
-                    format!("docker service update --constraint-rm {} {}", quote(constraint), quote(service.name())),
+                    format!("skep service update --constraint-rm {} {}", quote(constraint), quote(service.name())),
                 ),
             ],
         })
@@ -106,8 +106,8 @@ fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> D
         short: format!("no node has {} left", needs.join(" and ")),
         cause: format!("{cause}{}", largest.unwrap_or_default()),
         advice: vec![
-            Advice::command("Reserve less", format!("docker service update {reserve} {name}")),
-            Advice::command("Or add a node", "docker swarm join-token worker"),
+            Advice::command("Reserve less", format!("skep service update {reserve} {name}")),
+            Advice::command("Or add a node", "skep swarm join-token worker"),
         ],
     }
 }
@@ -138,8 +138,8 @@ mod tests {
         assert_eq!(
             commands,
             [
-                "docker node update --label-add disk=ssd w1",
-                "docker service update --constraint-rm 'node.labels.disk == ssd' search"
+                "skep node update --label-add disk=ssd w1",
+                "skep service update --constraint-rm 'node.labels.disk == ssd' search"
             ]
         );
     }
@@ -161,6 +161,6 @@ mod tests {
         world.node("m1").spec.availability = Availability::Drain;
         world.add_service("web", 1);
         let found = reason(&world, "no suitable node (1 node not available for new tasks)");
-        assert_eq!(found.advice[0].command, "docker node update --availability active m1");
+        assert_eq!(found.advice[0].command, "skep node update --availability active m1");
     }
 }

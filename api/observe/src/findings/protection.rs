@@ -103,7 +103,7 @@ fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
             format!("The service of the volume {name} would freeze without {node}, which is its standby and a manager")
         }
     };
-    let advice = vec![Advice::command("Have three managers", "docker node promote NODE")];
+    let advice = vec![Advice::command("Have three managers", "skep node promote NODE")];
     Some(Finding {
         outcome: Outcome::Warning,
         problem,

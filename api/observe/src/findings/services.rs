@@ -164,11 +164,11 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
     let node = last.node.and_then(|id| overview.node_of(id)).map(|node| node.name());
     let reason = last.status.reason.as_ref();
     let (code, problem, cause) = if let Some(Reason::ImageUnavailable { detail, .. }) = reason {
-        advice.push(Advice::command("Use another image", format!("docker service update --image IMAGE {word}")));
+        advice.push(Advice::command("Use another image", format!("skep service update --image IMAGE {word}")));
         (Code::ServiceImageUnavailable, format!("{name}: {}", summary(last)), format!("{detail}."))
     } else if let Some(Reason::BindSourceMissing { path }) = reason {
         let place = node.map_or_else(|| "its node".to_owned(), |node| format!("node {node}"));
-        let constrain = format!("docker service update --constraint-add node.hostname==NODE {word}");
+        let constrain = format!("skep service update --constraint-add node.hostname==NODE {word}");
         advice.extend([
             Advice::command(
                 &format!("If it is a directory, create it on {place}"),
@@ -214,7 +214,7 @@ pub fn more_memory(service: &ServiceOverview) -> Advice {
         ..=0 => Advice::command("It has no limit, so its node has run out of memory: see what uses it", "skep doctor"),
         mib => Advice::command(
             "Raise its memory limit",
-            format!("docker service update --limit-memory {}M {}", 2 * mib, quote(service.name())),
+            format!("skep service update --limit-memory {}M {}", 2 * mib, quote(service.name())),
         ),
     }
 }
@@ -268,7 +268,7 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
     let (problem, advice) = if outcome == Outcome::Failed {
         (format!("The {what} {name} is paused{failure}"), rollback(name))
     } else {
-        let inspect = format!("docker service ps --no-trunc {}", quote(name));
+        let inspect = format!("skep service ps --no-trunc {}", quote(name));
         (format!("{name} was rolled back{failure}"), Advice::command("See the errors of the new tasks", inspect))
     };
     let cause = "A task with the new configuration failed, so the others keep the old one.".to_owned();
@@ -340,7 +340,7 @@ mod tests {
         cache.rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
         let found = only(&world);
         assert_eq!(found.problem, "cache: the image cache:8 cannot be pulled");
-        assert_eq!(found.advice[0].command, "docker service rollback cache");
+        assert_eq!(found.advice[0].command, "skep service rollback cache");
     }
 
     #[test]
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(found.problem, "web cannot start: the bind source /srv/images does not exist on node m1");
         assert_eq!(
             Vec::from_iter(found.advice.iter().map(|advice| advice.command.as_str())),
-            ["mkdir -p /srv/images", "docker service update --constraint-add node.hostname==NODE web"]
+            ["mkdir -p /srv/images", "skep service update --constraint-add node.hostname==NODE web"]
         );
     }
 

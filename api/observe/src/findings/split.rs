@@ -85,7 +85,7 @@ fn finding(stack: &str, source: Source<'_>, users: &Users<'_>) -> Option<Finding
     let places = Vec::from_iter(users.nodes.iter().map(place)).join(", ");
     let stop = Vec::from_iter(services.iter().map(|name| format!("{}=0", quote(name)))).join(" ");
     let mut advice = vec![
-        Advice::command("Stop the services", format!("docker service scale {stop}")),
+        Advice::command("Stop the services", format!("skep service scale {stop}")),
         Advice::text("Copy what you need into one of the copies"),
     ];
     let (what, name, object) = match source {

@@ -86,8 +86,8 @@ fn missing(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
             record.owner_name
         ),
         advice: vec![
-            Advice::command("See which nodes are ready and active", "docker node ls"),
-            Advice::command("Add a node", "docker swarm join-token worker"),
+            Advice::command("See which nodes are ready and active", "skep node ls"),
+            Advice::command("Add a node", "skep swarm join-token worker"),
             Advice::text(&format!("Or lower the volume's label {STANDBY_LABEL}")),
         ],
         since: record.meta.updated_at,

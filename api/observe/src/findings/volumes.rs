@@ -165,7 +165,7 @@ mod tests {
         let overview = world.overview();
         let drained = explain(&overview, "data", &on_w1());
         assert_eq!(drained.short, "its volume data is on node w1, which is drained");
-        assert_eq!(drained.advice[0].command, "docker node update --availability active w1");
+        assert_eq!(drained.advice[0].command, "skep node update --availability active w1");
         let removed = explain(&overview, "data", &VolumeProblem::NodeRemoved { node: "w2".into() });
         assert_eq!(removed.short, "its volume data is on node w2, which was removed from the cluster");
         assert_eq!(removed.advice.last().unwrap().command, "skep volume use data NODE --empty");

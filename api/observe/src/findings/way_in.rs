@@ -120,7 +120,7 @@ impl WayInOverview {
     fn left_out(&self, node: &NodeOverview, is_settled: bool) -> Option<Finding> {
         let (id, gateways) = (node.node.id.to_string(), &self.nodes.gateways);
         let label =
-            |value| format!("docker node update --label-add {PUBLIC_ADDRESS_LABEL}={value} {}", quote(node.name()));
+            |value| format!("skep node update --label-add {PUBLIC_ADDRESS_LABEL}={value} {}", quote(node.name()));
         let (why, advice) = if self.settings.records.is_some() && gateways.unaddressed.contains(&id) {
             let advice = vec![
                 Advice::command("Name the address at which clients reach it", label("ADDRESS")),

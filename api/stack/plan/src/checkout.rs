@@ -60,6 +60,9 @@ pub struct ClientPath {
     pub is_absolute: bool,
     /// Too much to copy to other nodes where a node has the original. Only looked at with a [`Checkout::identity`].
     pub is_large: bool,
+    /// Of a small file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<skep_proto::digest::Digest>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -39,7 +39,7 @@ pub fn listed(names: &[String], word: &str) -> String {
 
 pub fn lines(spec: &ServiceSpec, nodes: &[String]) -> Vec<String> {
     let task = &spec.task;
-    let images = Vec::from_iter(task.containers.iter().map(|container| container.image.as_str()));
+    let images = Vec::from_iter(task.containers.iter().map(|container| short_image(&container.image)));
     let mut lines = vec![format!("image: {}", images.join(", ")), format!("tasks: {}", tasks(spec.mode))];
     lines.extend(spec.ports().map(of_port));
     lines.extend(task.shared_network().map(|other| format!("network: that of {other}, on its node")));
@@ -54,6 +54,34 @@ pub fn lines(spec: &ServiceSpec, nodes: &[String]) -> Vec<String> {
         lines.push(format!("nodes: {} ({found})", task.placement.constraints.join(", ")));
     }
     lines
+}
+
+/// With as much of a digest as Docker shows of an id.
+pub fn short_image(image: &str) -> String {
+    match image.split_once("@sha256:") {
+        Some((name, digest)) => format!("{name}@sha256:{digest:.12}"),
+        None => image.to_owned(),
+    }
+}
+
+/// For a site of a Compose file whose tasks are replaced.
+pub fn wait_of_visitors(spec: &ServiceSpec) -> Option<&'static str> {
+    let update = spec.update.as_ref().filter(|_| spec.task.restarts_in_place && spec.is_exposed())?;
+    let has_many = spec.annotations.labels.get(VOLUME_WRITERS_LABEL).is_some_and(|writers| writers == "many");
+    let has_others = match spec.mode {
+        ServiceMode::Replicated { replicas: 0 } => return None,
+        ServiceMode::Replicated { replicas } => (1..replicas).contains(&update.parallelism),
+        _ => return None,
+    };
+    let has_one_writer = spec.task.holds_data() && !has_many;
+    Some(match (spec.has_routes(), has_one_writer) {
+        _ if has_others || (update.order == UpdateOrder::StartFirst && !has_one_writer) => "it keeps serving meanwhile",
+        (true, true) => {
+            "visitors wait until the new task is ready: the old one stops first, because it writes to storage"
+        }
+        (true, false) => "visitors wait until the new task is ready: the old one stops first",
+        (false, _) => "its ports are closed until the new task is ready: the old one stops first",
+    })
 }
 
 fn of_port(port: &PortConfig) -> String {
@@ -113,7 +141,8 @@ pub fn fields(spec: &ServiceSpec) -> Vec<Field> {
 pub fn one_writer(name: &str, spec: &ServiceSpec) -> Option<String> {
     let volume = spec.mounts().filter(|mount| !mount.read_only).find_map(Mount::local_volume)?;
     let has_many = spec.annotations.labels.get(VOLUME_WRITERS_LABEL).is_some_and(|writers| writers == "many");
-    (spec.update.as_ref()?.order == UpdateOrder::StartFirst && !has_many).then(|| {
+    let update = spec.update.as_ref().filter(|update| !update.is_of_apply())?;
+    (update.order == UpdateOrder::StartFirst && !has_many).then(|| {
         format!(
             "service {name} asks for start-first and writes to the volume {volume}: an update stops the old task first, \
              so that the volume has one writer; the label {VOLUME_WRITERS_LABEL}=many allows several"

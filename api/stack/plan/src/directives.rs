@@ -34,6 +34,9 @@ pub struct Directives {
     /// The builds of a deployment from git, by service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Built>,
+    /// For the relative paths that are files of a node: the content that the last client had there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_files: BTreeMap<String, Digest>,
     /// `x-protect`. Without it the stack keeps its policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<Policy>,
@@ -83,6 +86,7 @@ impl Directives {
             life_cycles: self.life_cycles.clone(),
             variables: self.variables.as_ref().map(VariableUse::remembered),
             builds: self.builds.clone(),
+            node_files: self.node_files.clone(),
             ..Self::default()
         }
     }

@@ -28,7 +28,15 @@ pub fn ownership(kind: &str, name: &str, wanted: &Wanted, last: Option<&Wanted>)
     // A file with the same name in another directory was either moved or is another file.
     let name_of = |path: &String| Path::new(path).file_name().map(ToOwned::to_owned);
     let is_alike = |file: &String| wanted.scope.iter().any(|given| name_of(given) == name_of(file));
-    if wanted.is_rollback || files.iter().all(is_alike) { Ownership::Uncertain } else { Ownership::Foreign }
+    // They are the same files in another checkout if they still have another service that those had.
+    let is_theirs = |other: &String| last.origins.get(&origin_key("service", other)) == Some(files);
+    let is_of_project =
+        wanted.checkout.is_some() && !files.contains(&String::new()) && wanted.services.keys().any(is_theirs);
+    match files.iter().all(is_alike) {
+        true if is_of_project => Ownership::Owned,
+        false if !wanted.is_rollback => Ownership::Foreign,
+        _ => Ownership::Uncertain,
+    }
 }
 
 /// The key of a `service` or `network` in [`Wanted::origins`].

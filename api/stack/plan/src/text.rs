@@ -7,9 +7,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_docker_json::fields::passwords::hidden;
 use skep_docker_json::fields::{sent_files, shown, value_shown};
+use skep_proto::labels::IMAGE_LABEL;
 use skep_proto::text::escaped;
 use skep_proto::units::format_duration;
 
+use super::describe::short_image;
 use super::{Drift, Field, Loss, Plan, Step, describe};
 
 /// The fields for which one line stands when a mount is added, removed, or of another type.
@@ -25,6 +27,9 @@ const MOUNT_KEYS: [&str; 6] = [
 /// The fields that Docker's API has in nanoseconds.
 const DURATION_KEYS: [&str; 8] =
     ["Delay", "Interval", "Monitor", "StartInterval", "StartPeriod", "StopGracePeriod", "Timeout", "Window"];
+
+/// The services that the history names for a release.
+const OUTLINED: usize = 3;
 
 /// A plan for programs.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -64,7 +69,10 @@ impl fmt::Display for Plan {
             if let Step::MakeService { spec, nodes, .. } = step {
                 describe::lines(spec, nodes).iter().try_for_each(|line| writeln!(f, "    {}", escaped(line)))?;
             }
-            write_fields(f, fields)?;
+            write_fields(f, fields, is_of_pod(step))?;
+            if let Step::ChangeService { spec, replaces_tasks: true, .. } = step {
+                describe::wait_of_visitors(spec).iter().try_for_each(|line| writeln!(f, "    {line}"))?;
+            }
         }
         for drift in &self.drift {
             writeln!(
@@ -74,7 +82,7 @@ impl fmt::Display for Plan {
             )?;
             for field in drift.fields.iter().map(hidden) {
                 let (is, should) = sides(&field);
-                writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", shown(&field.path))))?;
+                writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", word(&field, true))))?;
             }
         }
         for note in &self.notes {
@@ -94,8 +102,12 @@ impl fmt::Display for Plan {
     }
 }
 
-fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
-    for field in fields.iter().filter(|field| !field.is_of_storage()).map(hidden) {
+fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -> fmt::Result {
+    for field in said(fields).map(hidden) {
+        if field.path == ["TaskTemplate", "ForceUpdate"] {
+            writeln!(f, "    its tasks are replaced")?;
+            continue;
+        }
         if let Some((target, key)) = mount_key(&field)
             && MOUNT_KEYS.contains(&key.as_str())
             && mount_field(fields, target, "Type").is_some()
@@ -110,9 +122,36 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field]) -> fmt::Result {
             continue;
         }
         let (old, new) = sides(&field);
-        writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", shown(&field.path))))?;
+        writeln!(f, "    {}", escaped(&format!("{}: {old} -> {new}", word(&field, is_of_pod))))?;
     }
     Ok(())
+}
+
+/// What files call a field. `command` is the entry point in a pod and the arguments in a Compose file, so those keep the
+/// names of Docker's API if the service may be a pod.
+fn word(field: &Field, may_be_pod: bool) -> String {
+    let name = shown(&field.path);
+    let word = match name.as_str() {
+        "Image" => "image",
+        "Replicas" => "replicas",
+        _ if may_be_pod => &name,
+        "Args" => "command",
+        "Command" => "entrypoint",
+        "User" => "user",
+        "Dir" => "working_dir",
+        _ => &name,
+    };
+    word.to_owned()
+}
+
+fn is_of_pod(step: &Step) -> bool {
+    matches!(step, Step::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
+}
+
+/// Without the records of skep, and without the label that only repeats the image.
+fn said(fields: &[Field]) -> impl Iterator<Item = &Field> {
+    let has_image = fields.iter().any(|field| field.of_container().is_some_and(|rest| rest == ["Image"]));
+    fields.iter().filter(move |field| !(field.is_of_storage() || (has_image && field.path == ["Labels", IMAGE_LABEL])))
 }
 
 /// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
@@ -120,6 +159,7 @@ fn sides(field: &Field) -> (String, String) {
     let is_duration = field.path.last().is_some_and(|key| DURATION_KEYS.contains(&key.as_str()));
     let side = |value: Option<&Value>| match (value, value.and_then(Value::as_u64)) {
         (_, Some(nanos)) if is_duration => format_duration(Duration::from_nanos(nanos)),
+        (Some(Value::String(image)), _) if field.path.last().is_some_and(|key| key == "Image") => short_image(image),
         (Some(Value::String(text)), _) if text.contains("->") => format!("\"{text}\""),
         _ => value_shown(value),
     };
@@ -182,6 +222,26 @@ impl Plan {
             notes: self.notes.clone(),
             losses: self.losses.clone(),
         }
+    }
+
+    /// The services that it creates, changes and removes, for the history. It has no values.
+    pub fn outline(&self) -> String {
+        let of_step = |step: &Step| {
+            let (action, "service", name, fields) = parts(step) else { return None };
+            let name = name.strip_prefix(&self.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
+            let fields = said(fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
+            let fields = Vec::from_iter(fields.map(|field| word(field, is_of_pod(step))));
+            Some(match (action, &fields[..]) {
+                ("create", _) => format!("+{name}"),
+                ("remove", _) => format!("-{name}"),
+                (_, []) => name.to_owned(),
+                (_, [_] | [_, _]) => format!("{name} ({})", fields.join(", ")),
+                (_, [first, others @ ..]) => format!("{name} ({first} and {} more)", others.len()),
+            })
+        };
+        let all = Vec::from_iter(self.steps.iter().filter_map(of_step));
+        let more = all.len().checked_sub(OUTLINED).filter(|more| *more > 0).map(|more| format!("{more} more"));
+        escaped(&Vec::from_iter(all.into_iter().take(OUTLINED).chain(more)).join(", "))
     }
 
     /// The numbers of created, changed and removed objects, for the history.

@@ -16,9 +16,12 @@ pub struct VariableUse {
     /// Those that are unset or empty, with the services that use them. No part of a revision.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unset: BTreeMap<String, BTreeSet<(String, Part)>>,
-    /// Services with an optional `env_file` that does not exist.
+    /// Services with an optional `env_file` that does not exist, or with only empty ones.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub lacking_files: BTreeSet<String>,
+    /// Services, each with a variable that its `env_file` leaves empty. No part of a revision.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub empty_in_files: BTreeSet<(String, String)>,
 }
 
 /// Where a variable ends up in a spec.
@@ -37,7 +40,7 @@ pub enum Part {
 
 impl VariableUse {
     pub(super) fn remembered(&self) -> Self {
-        Self { unset: BTreeMap::new(), ..self.clone() }
+        Self { unset: BTreeMap::new(), empty_in_files: BTreeSet::new(), ..self.clone() }
     }
 }
 
@@ -65,7 +68,12 @@ pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
     {
         let Some((old, new)) = specs(service).map(|(old, new)| (environment(old), environment(new))) else { continue };
         for name in old.into_keys().filter(|name| !new.contains_key(name)) {
-            lost.insert(name, (service, "had a value at the last apply, and an optional env_file is missing now"));
+            lost.insert(name, (service, "had a value at the last apply, and an env_file is missing or empty now"));
+        }
+    }
+    for (service, name) in &now.empty_in_files {
+        if specs(service).is_some_and(|(old, _)| environment(old).contains_key(name.as_str())) {
+            lost.entry(name).or_insert((service, "had a value at the last apply, and is empty in an env_file now"));
         }
     }
     let loss = |(name, (service, how)): (&str, (&str, &str))| Loss {

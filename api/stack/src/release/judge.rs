@@ -101,17 +101,24 @@ pub fn judge(state: &dyn ClusterState, one: &StoredRelease, since: Timestamp, no
         members.push(member);
     }
     // A one-off's failure waits for the verdict on the others, which it must not cut short.
-    let (mut of_one_off, mut others) = (None, Vec::new());
+    let (mut of_one_off, mut of_waiting, mut others) = (None, None, Vec::new());
     for (member, part) in members.iter().zip(one.release.services.values()) {
         let Some(cause) = cause(state, member, *part, (since, now)) else {
             others.push(member);
             continue;
         };
         let failure = failure(state, member, cause, (began, now));
-        if !one.release.one_offs.contains(member.name()) {
+        if one.release.one_offs.contains(member.name()) {
+            of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
+        } else if failure.task.is_none() {
+            // It may only have waited for the steps of another one.
+            of_waiting.get_or_insert(failure);
+        } else {
             return Verdict::Failed(Box::new(failure));
         }
-        of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
+    }
+    if let Some(failure) = of_waiting {
+        return Verdict::Failed(Box::new(failure));
     }
     let members = others;
     let unready = members.iter().filter(|member| !member.is_ready());
@@ -162,6 +169,9 @@ fn failure(state: &dyn ClusterState, member: &Member, cause: Cause, (began, now)
     let task = recent(member).or_else(of_dependency).and_then(|id| state.task(id));
     let message = || member.service.update_status.as_ref().map(|status| status.message.clone()).unwrap_or_default();
     let detail = match (cause, &task) {
+        (Cause::RolledBack, Some(task)) if skep_proto::model::pre_deploy::is_step(task.spec_version) => {
+            format!("pre-deploy step of {}: {}", task.service_name, end_of(task))
+        }
         (Cause::RolledBack, Some(task)) if task.service == Some(member.service.id) => end_of(task),
         (Cause::RolledBack, Some(task)) => format!("service {}: {}", task.service_name, end_of(task)),
         (Cause::RolledBack | Cause::Paused, _) => message(),

@@ -1,4 +1,4 @@
-//! Asks nodes which published ports accept connections before an update, so that new tasks must accept them too.
+//! Asks nodes which ports accept connections before an update, and which pages work, so that those of new tasks must too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
-use skep_operations::listeners::{dead_routes, listening};
+use skep_operations::listeners::{answered, dead_routes, listening};
 use skep_plan::{Refusal, Wanted};
-use skep_proto::model::awaited_ports::AwaitedPorts;
+use skep_proto::model::awaited_ports::{AwaitedPorts, Page};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Service, ServiceSpec};
+use skep_proto::model::{Service, ServiceSpec, TaskState};
 
 use super::ServiceStatus;
 use crate::change::{Change, Object};
@@ -19,6 +19,8 @@ use crate::takeover::Takeover;
 
 /// How long a silent node may keep a verdict from its client.
 const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A program may open another port a moment before that of its route.
+const OTHER_PORT_AFTER: Duration = Duration::from_secs(3);
 
 /// Adds the awaited ports to the specs of `changes`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
@@ -72,6 +74,24 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
     }
 }
 
+/// Adds to the specs of `changes` the pages that their services answer now.
+pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, changes: &mut [Change]) {
+    let judged = changes.iter().filter(|change| change.service().is_some_and(ServiceSpec::is_judged_by_answers));
+    let before = Vec::from_iter(judged.filter_map(|change| state.service_named(&change.name)));
+    if before.is_empty() || !state.managers_support(Feature::JudgedAnswers) {
+        return;
+    }
+    let answered = answered(surveys, state, &before).await;
+    for change in changes {
+        let Object::Service { spec, .. } = &mut change.wanted else { continue };
+        let Some(routes) = state.service_named(&change.name).and_then(|old| answered.get(&old.id)) else { continue };
+        let pages = Page::all(&spec.0).filter(|page| routes.contains(&page.route)).collect();
+        if let Some(update) = &mut spec.0.update {
+            update.awaited_pages = pages;
+        }
+    }
+}
+
 /// The routes and published ports that work, and would lead to a port on which the present tasks do not listen. Each is a
 /// refusal if the plan keeps those tasks.
 pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted: &Wanted) -> Vec<Refusal> {
@@ -86,8 +106,11 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted
         let (name, open) = (&new.annotations.name, open.get(&old.id)?);
         let routed = rerouted(&old.spec, new).into_iter().filter(|(from, _)| open.contains(from)).map(|(_, to)| to);
         let port = awaited(&old.spec, new, Some(open)).into_iter().chain(routed).find(|port| !open.contains(port))?;
+        let numbers = Vec::from_iter(open.iter().map(u16::to_string));
         let message = format!(
-            "{name} does not listen on port {port}, so a route or published port would stop working: correct it, or add --force"
+            "{name} does not listen on port {port}{}, so a route or published port would stop working: correct it, or add \
+             --force",
+            if open.is_empty() { String::new() } else { format!(" but on {}", skep_plan::listed(&numbers, "and")) }
         );
         Some(Refusal { about: name.clone(), message })
     };
@@ -102,6 +125,27 @@ pub async fn note_dead_routes(surveys: &dyn Surveys, state: &dyn ClusterState, s
     for status in services {
         if let Some(route) = dead.get(&status.name) {
             status.trouble = format!("but the route {route}: end the route with {}", route.corrections());
+        }
+    }
+}
+
+/// Names the port that a new task listens on, while its route leads to another.
+pub async fn note_other_ports(surveys: &dyn Surveys, state: &dyn ClusterState, services: &mut [ServiceStatus]) {
+    let is_late = |service: &Arc<Service>| {
+        let mut tasks = state.tasks_of(service.id).into_iter().filter(|task| task.spec_version == service.spec_version);
+        let is_alive = |task: &skep_proto::model::Task| task.in_place().is_none_or(|own| own.last_crash().is_none());
+        tasks.any(|task| {
+            task.status.state == TaskState::Starting
+                && is_alive(&task)
+                && state.now() >= task.meta.updated_at.after(OTHER_PORT_AFTER)
+        })
+    };
+    let unready = services.iter().filter(|status| !status.is_ready());
+    let late = Vec::from_iter(unready.filter_map(|status| state.service_named(&status.name)).filter(is_late));
+    let dead = tokio::time::timeout(ROUTE_CHECK_TIMEOUT, dead_routes(surveys, state, late)).await.unwrap_or_default();
+    for status in services {
+        if let Some(route) = dead.get(&status.name) {
+            status.trouble = route.while_starting();
         }
     }
 }

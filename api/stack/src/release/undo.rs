@@ -302,6 +302,8 @@ fn restore(state: &dyn ClusterState, one: &StoredRelease, mut spec: ServiceSpec,
         return was_removed.then_some(Step::RestoreService { present: None, spec, has_completed });
     };
     spec.inherit_storage(&present.spec, Rewrite::Rollback);
+    // What has failed the release may make the pages of the earlier version fail too.
+    spec.update.iter_mut().for_each(|update| update.awaited_pages.clear());
     let differs = Fields::of(&spec) != Fields::of(&observe::with_network_names(&present.spec, state));
     let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
     (differs && is_untouched(one, &present)).then_some(step)

@@ -138,6 +138,9 @@ impl<'a> Project<'a> {
                     self.result.takeover.0.entry(node).or_default().push(container.clone());
                     self.check_place(node, container);
                 }
+                (Some(key), ..) if !force && inactive.contains(&format!("{}_{key}", self.stack)) && self.members.iter().any(|member| member.present.is_none()) => self.refuse(0, format!(
+                    "{who} is Compose's and is not selected, so the selected services could not reach it: apply all services; --force moves only these"
+                )),
                 (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot reach the stack's services by their names; --prune stops what the files lack")),
                 (None, Some(source), Some(member)) if !force => self.refuse(member, format!(
                     "{who} runs the same image on {source}: stop it, or give its project's name with --stack; --force runs both"

@@ -10,6 +10,7 @@ use skep_proto::model::service_storage::{RelativeMount, is_spread};
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{Availability, ServiceSpec};
 
+use super::node_files::NodeFile;
 use super::{Project, below, overlap, slug};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +70,7 @@ impl Project<'_> {
             }
         }
         self.folders = folders(&trees);
+        self.list_node_files(&uses, &trees);
         (0..self.members.len()).for_each(|member| self.rewrite(member, &trees));
     }
 
@@ -215,6 +217,19 @@ impl Project<'_> {
                      `skep apply --import {path}` makes it storage of the stack"
                 ));
             }
+        }
+    }
+
+    fn list_node_files(&mut self, uses: &BTreeMap<String, Use>, trees: &Trees) {
+        for (path, one) in uses {
+            let found = self.client_path(path);
+            let (Some((root, Place::Folder(source))), Some(digest)) = (find(trees, path), found.digest) else {
+                continue;
+            };
+            let source = format!("{source}{}", below(root, path).unwrap_or_default());
+            let nodes = if self.is_elsewhere(&source, &found) { self.recorded_nodes(&source, None) } else { [].into() };
+            let service = self.members[one.users.first().copied().unwrap_or_default()].spec.annotations.name.clone();
+            self.result.node_files.push(NodeFile { path: path.clone(), digest, service, source, nodes });
         }
     }
 

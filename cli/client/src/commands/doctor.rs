@@ -160,7 +160,7 @@ mod tests {
                 Advice::command("Check the connections", "skep doctor"),
                 Advice::text("Start them"),
                 Advice::command("Read a log", "journalctl"),
-                Advice::command("Remove a node", "docker node rm NODE"),
+                Advice::command("Remove a node", "skep node rm NODE"),
             ],
             ..Finding::new(Code::NodeDown, Object::Cluster)
         };
@@ -168,7 +168,7 @@ mod tests {
         assert_eq!(lines[0], "FAILED  3 of 4 nodes are down [NodeDown]");
         assert!(lines[1].contains("from w1, w2, ") && !lines[1].contains('\x1b'), "{lines:?}");
         let advice = Vec::from_iter(lines[2..].iter().map(|line| line.trim_start()));
-        assert_eq!(advice, ["Start them", "Read a log: journalctl", "Remove a node: docker node rm NODE"]);
+        assert_eq!(advice, ["Start them", "Read a log: journalctl", "Remove a node: skep node rm NODE"]);
     }
 
     #[test]

@@ -62,6 +62,7 @@ enum RouteAction {
     /// Order a host's certificate now, after an order has failed
     Retry {
         /// Like shop.example.com
+        #[arg(id = "name", value_name = "HOST")]
         host: String,
     },
 }

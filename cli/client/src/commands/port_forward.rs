@@ -47,7 +47,8 @@ impl FromStr for Ports {
     }
 }
 
-pub async fn run(flags: ForwardFlags, client: &Client) -> anyhow::Result<()> {
+pub async fn run(mut flags: ForwardFlags, client: &Client) -> anyhow::Result<()> {
+    super::project::qualify_services(client, vec![&mut flags.service]).await;
     let container = flags.task.container(client, &flags.service).await?;
     // Nothing listens on port 0, so this only asks for the permission.
     let asked = client.hijack(&format!("/containers/{container}/dial?port=0"), Bytes::new()).await;

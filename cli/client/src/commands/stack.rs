@@ -257,7 +257,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);
     for revision in revisions.iter().rev() {
-        let Revision { number, at, source, summary, is_partly_replaced, wanted, .. } = revision;
+        let Revision { number, at, source, summary, changes, is_partly_replaced, wanted, .. } = revision;
         let status = revision.status();
         let status = if *is_partly_replaced { format!("{status}, partly replaced") } else { status.to_owned() };
         table.row([
@@ -265,7 +265,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
             at.clone(),
             status,
             wanted.services.len().to_string(),
-            summary.clone(),
+            if changes.is_empty() { summary.clone() } else { format!("{summary}: {changes}") },
             source.clone(),
         ]);
     }

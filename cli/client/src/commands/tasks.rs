@@ -84,7 +84,10 @@ fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, indented
             if whole { image } else { without_digest(image) }.to_owned(),
             named(&task.node_id),
             capitalized(&task.desired_state),
-            format!("{} {}", capitalized(&status.state), ago(&status.timestamp, now)),
+            match status.stopped {
+                true => format!("Stopped {}", ago(&task.meta.updated_at, now)),
+                false => format!("{} {}", capitalized(&status.state), ago(&status.timestamp, now)),
+            },
             error,
             status.port_status.ports.iter().map(port_text).collect::<Vec<_>>().join(","),
         ]);

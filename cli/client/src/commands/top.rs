@@ -135,7 +135,7 @@ mod tests {
             outcome: Outcome::Failed,
             problem: "web keeps crashing: exit code 1, 4 times in the last minute".into(),
             output: vec!["no database".into()],
-            advice: vec![Advice::command("Read its logs", "docker service logs web")],
+            advice: vec![Advice::command("Read its logs", "skep service logs web")],
             ..Finding::new(Code::ServiceCrashing, Object::Service("web".into()))
         };
         let service =
@@ -153,7 +153,7 @@ mod tests {
                 "1 of 1 service needs attention",
                 "FAILED  web keeps crashing: exit code 1, 4 times in the last minute [ServiceCrashing]",
                 "        no database",
-                "        Read its logs: docker service logs web"
+                "        Read its logs: skep service logs web"
             ]
         );
         assert!(lines.iter().any(|line| line.starts_with("web") && line.contains("0/1")), "{lines:?}");

@@ -23,6 +23,11 @@ pub fn is_input_a_terminal() -> bool {
     io::stdin().is_terminal()
 }
 
+/// Whether a file or a pipe at standard input has data that nobody has read.
+pub fn has_unread_input() -> bool {
+    !is_input_a_terminal() && rustix::io::ioctl_fionread(io::stdin()).is_ok_and(|bytes| bytes > 0)
+}
+
 /// Whether the user can answer a question.
 pub fn can_ask() -> bool {
     is_input_a_terminal() && io::stderr().is_terminal()

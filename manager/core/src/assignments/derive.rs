@@ -67,7 +67,8 @@ fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
             .update_status
             .as_ref()
             .map_or(service.previous.is_none(), |status| status.state == UpdateState::Updating);
-        return AwaitedPorts::of(&service.spec, is_updating && is_new);
+        let awaited = AwaitedPorts::of(&service.spec, is_updating && is_new)?;
+        return Some(if is_updating { awaited.with_pages(&service.spec) } else { awaited });
     }
     // A task that is overtaken or rolled back keeps waiting, or it would count as ready without listening.
     match &service.previous {

@@ -133,7 +133,7 @@ pub(super) fn is_worse(old: Tally, new: Tally) -> bool {
 }
 
 /// A bound of Wilson's score interval for the share of failures, `z` standard deviations away.
-fn wilson(tally: Tally, z: f64) -> f64 {
+pub(super) fn wilson(tally: Tally, z: f64) -> f64 {
     let n = tally.requests.max(tally.failures) as f64;
     let share = tally.failures as f64 / n;
     (share + z * z / (2.0 * n) + z * (share * (1.0 - share) / n + z * z / (4.0 * n * n)).sqrt()) / (1.0 + z * z / n)

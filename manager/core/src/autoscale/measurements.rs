@@ -154,6 +154,16 @@ impl Measured {
         Some(TaskUsage { cpu: samples.iter().map(|(_, usage)| usage.cpu / samples.len() as u64).sum(), ..*latest })
     }
 
+    /// The requests of all its routes, since this manager has led.
+    pub fn total(&self) -> Tally {
+        Tally::of(self.routes.values().map(|route| route.total.clone()))
+    }
+
+    /// The same in the last half minute or more.
+    pub fn recent(&self, now: Timestamp) -> Tally {
+        Tally::of(self.routes.values().map(|route| route.traffic(now).recent))
+    }
+
     /// The requests of the old and the new version since a canary began.
     pub fn tallies(&self, began: Timestamp) -> (Tally, Tally) {
         if self.release.0 == began { (self.release.1, self.release.2) } else { Default::default() }

@@ -1,7 +1,9 @@
-//! The planner for what depends on measurements: the number of a service's tasks, and its [`canary`].
+//! The planner for what depends on measurements: the number of a service's tasks, its [`canary`], and the verdict
+//! on its [`answers`].
 //!
 //! Only its decisions go through Raft. Each is recorded in the service, with its figures, and so becomes an event.
 
+pub mod answers;
 pub mod canary;
 pub mod measurements;
 mod rule;
@@ -36,6 +38,7 @@ pub struct Reports {
 pub struct Autoscaler {
     reports: Arc<Reports>,
     histories: BTreeMap<ServiceId, History>,
+    watches: BTreeMap<ServiceId, answers::Watch>,
 }
 
 #[derive(Clone, Copy)]
@@ -55,7 +58,7 @@ impl Reports {
 
 impl Autoscaler {
     pub fn new(reports: Arc<Reports>) -> Self {
-        Self { reports, histories: BTreeMap::new() }
+        Self { reports, histories: BTreeMap::new(), watches: BTreeMap::new() }
     }
 }
 
@@ -71,7 +74,9 @@ impl Planner for Autoscaler {
         let changed =
             touched.objects.iter().filter(|object| object.kind == Kind::Service).map(|object| ServiceId(object.id));
         let is_known = |id: &ServiceId| {
-            self.histories.contains_key(id) || state.services().get(*id).is_some_and(|s| is_watched(s))
+            self.histories.contains_key(id)
+                || self.watches.contains_key(id)
+                || state.services().get(*id).is_some_and(|s| is_watched(s))
         };
         // A canary's task that ends must not wait for the next look.
         let of_tasks = touched.tasks.iter().filter_map(|task| state.services().at(task.service?));
@@ -83,6 +88,11 @@ impl Planner for Autoscaler {
     }
 
     fn plan(&mut self, state: &State, id: ServiceId, env: &mut Env<'_>) -> Plan {
+        let is_updating =
+            |id: &ServiceId| state.services().get(*id).is_some_and(|service| answers::is_watched(service));
+        if !is_updating(&id) {
+            self.watches.retain(|id, watch| watch.is_needed(env.now) || is_updating(id));
+        }
         let found = state.services().get(id).filter(|s| is_watched(s) && state.supports(Feature::Gateway));
         let Some((service, reference)) = found.zip(state.services().reference(id)) else {
             self.histories.remove(&id);
@@ -90,7 +100,18 @@ impl Planner for Autoscaler {
         };
         let (measurements, nothing, now) = (self.reports.measurements(), Measured::default(), env.now);
         let input = Input { state, reference, service, measured: measurements.of(id).unwrap_or(&nothing), now };
-        let ServiceMode::Replicated { replicas } = service.spec.mode else { return Plan::default() };
+        let is_judged = answers::is_watched(service) && state.supports(Feature::JudgedAnswers);
+        if is_judged {
+            let mut watch = self.watches.remove(&id);
+            let judged = answers::judge(&input, &mut watch);
+            self.watches.extend(watch.map(|watch| (id, watch)));
+            if let Some(judged) = judged {
+                return Plan { groups: vec![Group::of(Change::update(&judged))], recheck_at: Some(now.after(PERIOD)) };
+            }
+        }
+        let ServiceMode::Replicated { replicas } = service.spec.mode else {
+            return Plan { groups: Vec::new(), recheck_at: is_judged.then(|| now.after(PERIOD)) };
+        };
         let history = self.histories.entry(id).or_insert_with(|| History::new(replicas, now));
         let changed = service.canary.and_then(|canary| canary::judge(&input, canary)).or_else(|| {
             let (count, why) = rule::decide(&input, &Autoscale::of(&service.spec)?, replicas, history)?;
@@ -120,5 +141,8 @@ impl<'a> Input<'a> {
 }
 
 fn is_watched(service: &Service) -> bool {
-    !service.pending_delete && (service.canary.is_some() || autoscale::has_any(&service.spec.annotations.labels))
+    !service.pending_delete
+        && (service.canary.is_some()
+            || autoscale::has_any(&service.spec.annotations.labels)
+            || answers::is_watched(service))
 }

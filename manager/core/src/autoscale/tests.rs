@@ -1,5 +1,8 @@
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use skep_cluster::stacks::Step;
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::traffic::{Counts, INTERVAL, RouteUsage, Tally, TaskUsage};
 use skep_proto::model::{NodeId, Task};
 
@@ -289,4 +292,94 @@ fn a_leader_does_not_take_its_own_pause_for_idleness() {
     site.world.pass(Duration::from_secs(100));
     assert_eq!(site.run(50, |_| {}), [1]);
     assert_eq!(site.run(20, |_| {}), [1, 0]);
+}
+
+/// A site with a background of errors, a minute of its requests, and the four reports of a watch.
+fn fails_in_watch(rng: &mut StdRng, per_second: u64, (before, after): (f64, f64)) -> bool {
+    let mut tally = |seconds: u64, share: f64| {
+        let requests = per_second * seconds;
+        Tally { requests, failures: (0..requests).filter(|_| rng.random_bool(share)).count() as u64 }
+    };
+    let (old, mut new) = (tally(45, before), Tally::default());
+    (0..4).any(|_| {
+        new.add(tally(2, after));
+        answers::is_clearly_worse(old, new)
+    })
+}
+
+#[test]
+fn the_usual_errors_of_a_site_do_not_fail_its_update_and_many_more_do() {
+    let mut rng = StdRng::seed_from_u64(0);
+    for per_second in [1, 5, 20, 200] {
+        let mut failed = |shares| (0..1000).filter(|_| fails_in_watch(&mut rng, per_second, shares)).count();
+        let counts = [(0.02, 0.02), (0.5, 0.5), (1.0, 1.0), (0.02, 1.0)].map(&mut failed);
+        assert!(counts == [0, 0, 0, 1000], "{per_second}: {counts:?}");
+    }
+}
+
+impl Site {
+    /// A site as `skep apply` makes it, in a stack.
+    fn applied() -> Self {
+        let mut site = Self::new(1, "start-timeout=3m");
+        site.world.update_service(site.id, |service| {
+            service.spec.annotations.labels.insert(STACK_LABEL.into(), "shop".into());
+            service.spec.task.restarts_in_place = true;
+            service.spec.update = Some(UpdateConfig::of_apply(UpdateOrder::StartFirst));
+        });
+        site.visit(60, |_| 0);
+        site
+    }
+
+    /// Ten requests a second. `failures` of each twenty depend on the image that runs.
+    fn visit(&mut self, seconds: u64, failures: impl Fn(&str) -> u64) {
+        self.run(seconds, |site| {
+            let failed = failures(&site.running()[0].spec.containers[0].image);
+            let counts = Counts { responses: vec![0, 20 - failed, 0, 0, failed], ..Counts::default() };
+            let (stable, canary, release) = Default::default();
+            let usage = RouteUsage {
+                service: site.id,
+                route: "a.test".into(),
+                counts,
+                span: INTERVAL,
+                busy: INTERVAL,
+                in_flight: 0,
+                held: 0,
+                streams: 0,
+                stable,
+                canary,
+                release,
+            };
+            site.planner.reports.measurements().add_route(NodeId(1), &usage, site.world.now);
+        });
+    }
+
+    /// Updates it to a version that fails a third of the requests. Returns whether that is in force after `seconds`.
+    fn keeps_bad_version(&mut self, seconds: u64) -> bool {
+        let old = self.service();
+        let mut spec = old.spec.clone();
+        spec.task.containers[0].image = "bad".into();
+        self.world.execute(Step::UpdateService(self.id, old.meta.version, spec).into()).unwrap();
+        self.plan();
+        self.visit(seconds, |image| if image == "bad" { 7 } else { 0 });
+        self.service().spec.task.containers[0].image == "bad"
+    }
+}
+
+#[test]
+fn the_errors_of_undone_updates_do_not_excuse_the_next_one() {
+    let mut site = Site::applied();
+    (0..20).for_each(|attempt| assert!(!site.keeps_bad_version(8), "{attempt}"));
+}
+
+#[test]
+fn errors_beside_a_database_that_starts_are_judged_once_it_has_had_its_time() {
+    let mut site = Site::applied();
+    site.world.add_service("db", ServiceMode::Replicated { replicas: 1 }, |spec| {
+        spec.annotations.labels.insert(STACK_LABEL.into(), "shop".into());
+        spec.task.containers[0].image = "postgres".into();
+        crate::volumes::tests::mount("data", None)(spec);
+    });
+    assert!(site.keeps_bad_version(50));
+    site.visit(30, |image| if image == "bad" { 7 } else { 0 });
+    assert_ne!(site.service().spec.task.containers[0].image, "bad");
 }

@@ -1,4 +1,5 @@
-//! Holds a new spec back until its dependencies hold and its pre-deploy steps have completed.
+//! Holds a new spec back until its dependencies hold, and the pre-deploy steps have completed: its own, and those
+//! of [its stack](phases).
 //!
 //! | the spec in force | tasks |
 //! |---|---|
@@ -14,13 +15,15 @@ mod tests;
 
 use std::time::Duration;
 
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::pre_deploy::{self, Clearance, PreDeployRun};
 use skep_proto::model::same_tasks::same_tasks;
 use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
+use skep_proto::model::stack::Stack;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
 
-use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, takes_tasks, update};
+use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, phases, takes_tasks, update};
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, State, TaskRow};
@@ -40,7 +43,11 @@ pub enum Cause {
 
 /// The record of a service that gets `spec`. `old` is `None` for a new one.
 pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: &State) -> Option<Clearance> {
-    let is_needed = |spec: &ServiceSpec| has_dependencies(spec) || !spec.task.pre_deploy.is_empty();
+    let is_needed = |spec: &ServiceSpec| {
+        has_dependencies(spec)
+            || !spec.task.pre_deploy.is_empty()
+            || phases::awaited(state, spec, old.is_some()).is_some()
+    };
     if !state.supports(Feature::Compose) {
         return None;
     }
@@ -53,7 +60,8 @@ pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: 
     if old.spec.task == spec.task && (!spec.mode.is_job() || same_tasks(&old.spec, spec)) {
         return old.clearance;
     }
-    let is_restart = TaskSpec { force_update: old.spec.task.force_update, ..spec.task.clone() } == old.spec.task;
+    let is_restart = TaskSpec { force_update: old.spec.task.force_update, ..spec.task.clone() } == old.spec.task
+        && !is_older_than_its_data(state, old);
     let has_failed = run_of(old).is_some_and(|run| run.has_failed);
     match is_held(state, old) {
         true if is_restart && !has_failed => old.clearance,
@@ -68,7 +76,22 @@ pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: 
 
 /// Whether no task of the spec in force may start yet.
 pub fn is_held(state: &State, service: &Service) -> bool {
-    run_of(service).is_some() || (!is_cleared(state, service) && dependency::waits(state, service))
+    run_of(service).is_some()
+        || (!is_cleared(state, service) && dependency::waits(state, service))
+        || awaited_steps(state, service).is_some()
+}
+
+/// The other service whose pre-deploy steps it waits for.
+pub(super) fn awaited_steps<'a>(state: &'a State, service: &Service) -> Option<&'a Service> {
+    service.clearance.filter(|own| *own == Clearance::default())?;
+    phases::awaited(state, &service.spec, service.previous.is_some())
+}
+
+/// Whether storage of its stack was emptied after it got its tasks, and with that the work of its steps or its run.
+fn is_older_than_its_data(state: &State, service: &Service) -> bool {
+    let stack = service.spec.annotations.labels.get(STACK_LABEL);
+    let stack = stack.and_then(|name| state.documents().named(&Stack::path(name))?.read::<Stack>().ok());
+    stack.is_some_and(|stack| stack.was_emptied_after(service))
 }
 
 fn has_dependencies(spec: &ServiceSpec) -> bool {
@@ -94,7 +117,8 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
     let Input { state, service, .. } = *input;
     let mut plan = Plan::default();
     let is_recorded = service.clearance.is_some_and(|own| own.is_cleared);
-    if !is_held && !is_recorded && has_dependencies(&service.spec) && state.supports(Feature::Compose) {
+    let was_held = has_dependencies(&service.spec) || service.clearance.is_some();
+    if !is_held && !is_recorded && was_held && state.supports(Feature::Compose) {
         plan.groups.push(Group::of(Change::update(&cleared(service))));
     }
     let has_others = stop_other_steps(input, &mut plan);
@@ -110,7 +134,9 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
         _ if is_waiting && service.previous.is_none() => {}
         _ if is_waiting => match dependency::failed(state, service, env.now) {
             Some(_) if status == Some(UpdateState::Paused) => {}
-            Some(name) => plan.groups.push(fail(service, &format!("because the service {name} has failed"), env.now)),
+            Some(name) => {
+                plan.groups.push(fail_all(state, service, &format!("because the service {name} has failed"), env.now));
+            }
             None if status == Some(UpdateState::Updating) => {}
             None => {
                 let text = "update waits for its dependencies";
@@ -119,7 +145,15 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
         },
         Some(run) if run.task.is_some() => watch_step(input, run, env.now, &mut plan),
         Some(run) if !has_others => plan.groups.extend(start_step(input, run, env)),
-        Some(_) | None => {}
+        Some(_) => {}
+        None => {
+            let awaited = awaited_steps(state, service).filter(|_| service.previous.is_some());
+            let text = awaited
+                .map(|other| format!("update waits for the pre-deploy steps of {}", other.spec.annotations.name));
+            let is_new = |text: &String| service.update_status.as_ref().is_none_or(|status| status.message != *text);
+            let set = |text: String| update::set_status(service, UpdateState::Updating, &text, env.now, None);
+            plan.groups.extend(text.filter(is_new).map(set));
+        }
     }
     plan
 }
@@ -175,8 +209,12 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
         Some(row) if row.state == TaskState::Complete => {
             let step = run.step + 1;
             let is_last = step as usize >= service.spec.task.pre_deploy.len();
-            let next =
-                if is_last { cleared(service) } else { with_run(service, PreDeployRun { step, task: None, ..run }) };
+            let waiting = Service { clearance: Some(Clearance::default()), ..service.clone() };
+            let next = match is_last {
+                true if awaited_steps(state, &waiting).is_some() => waiting,
+                true => cleared(service),
+                false => with_run(service, PreDeployRun { step, task: None, ..run }),
+            };
             return plan.groups.push(Group::of(Change::update(&next)));
         }
         Some(row) if row.is_live() => {
@@ -190,11 +228,29 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
         }
         Some(_) | None => format!("due to failure of the pre-deploy task {task}"),
     };
-    plan.groups.push(fail(&with_run(service, PreDeployRun { task: None, has_failed: true, ..run }), &why, now));
+    plan.groups.push(fail_all(
+        state,
+        &with_run(service, PreDeployRun { task: None, has_failed: true, ..run }),
+        &why,
+        now,
+    ));
 }
 
 fn with_run(service: &Service, run: PreDeployRun) -> Service {
     Service { clearance: Some(Clearance { pre_deploy: Some(run), ..Clearance::default() }), ..service.clone() }
+}
+
+/// Fails in one change also those that wait for its steps. Its rollback would otherwise let their new code start.
+fn fail_all(state: &State, service: &Service, because: &str, now: Timestamp) -> Group {
+    let mut group = fail(service, because, now);
+    let has_steps = run_of(service).is_some();
+    let others = phases::others_of_stack(state, &service.spec, |other| other.clearance == Some(Clearance::default()));
+    let because = format!("because the pre-deploy steps of {} have not completed", service.spec.annotations.name);
+    for other in others.filter(|other| has_steps && awaited_steps(state, other).is_some()) {
+        let failed = with_run(other, PreDeployRun { has_failed: true, ..PreDeployRun::default() });
+        group.changes.extend(fail(&failed, &because, now).changes);
+    }
+    group
 }
 
 /// No task was replaced, so there is nothing that `continue` could continue with.

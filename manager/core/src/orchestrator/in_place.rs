@@ -49,6 +49,11 @@ pub fn is_late(state: &State, handle: u32) -> bool {
     is_unready(state, handle) && matches!(state.reason(handle), Some(Reason::NotListening { has_ended: false, .. }))
 }
 
+/// Whether it fails a page that worked before its update. [`crate::autoscale::answers`] judges that.
+pub fn answers_badly(state: &State, handle: u32) -> bool {
+    phase(state, handle).is_some() && matches!(state.reason(handle), Some(Reason::BadAnswer { .. }))
+}
+
 /// When its last run failed, by its node's clock. An end before it was ever ready is a failure with any exit code.
 pub fn crashed_at(state: &State, handle: u32, row: &TaskRow) -> Option<Timestamp> {
     let (_, run) = state.in_place(handle)?.last_runs().next()?;

@@ -13,6 +13,7 @@ pub mod irreplaceable;
 pub mod job;
 mod members;
 mod paced;
+pub mod phases;
 pub mod rebalance;
 mod replicated;
 pub mod restart;
@@ -34,6 +35,7 @@ use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{Service, ServiceMode, TaskSpec, TaskState, Timestamp};
 use slot::Slot;
 pub(crate) use update::roll_back;
+pub(crate) use update_failure::holds_data;
 
 use crate::placement::eviction::{MustMove, must_move};
 use crate::placement::filter::takes_tasks;
@@ -78,7 +80,10 @@ impl Planner for Orchestrator {
         let is_draining =
             |id| state.services().reference(id).is_some_and(|service| budget::is_draining(state, service));
         let waits = state.services().at(key).is_some_and(|service| {
-            dependency::waits(state, service) || is_draining(service.id) || service.spec.task.shared_network().is_some()
+            dependency::waits(state, service)
+                || clearance::awaited_steps(state, service).is_some()
+                || is_draining(service.id)
+                || service.spec.task.shared_network().is_some()
         });
         if waits {
             self.waiting.insert(key);

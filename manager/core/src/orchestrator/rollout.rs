@@ -19,7 +19,11 @@ pub fn of(state: &State, service: &Service, now: Timestamp) -> Rollout {
         if restarts(state, handle) + state.in_place(handle).map_or(0, |status| status.ends()) < FAILURES {
             rollout.changed_at = rollout.changed_at.max(Timestamp(row.updated_ms));
         }
-        if has_failed(row) || in_place::has_failed(state, handle, row) || was_failing(state, handle, row) {
+        if has_failed(row)
+            || in_place::has_failed(state, handle, row)
+            || in_place::answers_badly(state, handle)
+            || was_failing(state, handle, row)
+        {
             rollout.last_failure = rollout.last_failure.max(Some((Timestamp(row.updated_ms), row.id)));
         }
         rollout.has_started |= row.spec_version == service.iteration()
@@ -128,7 +132,12 @@ fn was_failing(state: &State, handle: u32, row: &TaskRow) -> bool {
     row.state == TaskState::Shutdown
         && matches!(
             state.reason(handle),
-            Some(Reason::Exited { .. } | Reason::Unhealthy { .. } | Reason::NotListening { .. })
+            Some(
+                Reason::Exited { .. }
+                    | Reason::Unhealthy { .. }
+                    | Reason::NotListening { .. }
+                    | Reason::BadAnswer { .. }
+            )
         )
 }
 

@@ -116,7 +116,8 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
     }
     let updating = slots.iter().filter(|s| s.is_updating(service)).count() + replaced;
     if outdated.is_empty() {
-        if updating == 0 {
+        let is_doubted = || slots.iter().any(|slot| in_place::answers_badly(input.state, slot.occupant.newest));
+        if updating == 0 && (is_rollback || config.failure_action == FailureAction::Continue || !is_doubted()) {
             complete(slots, service, &config, is_rollback, began, env.now, plan);
         }
         return;
@@ -310,8 +311,10 @@ fn complete(
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    let newest =
-        slots.iter().filter_map(OccupiedSlot::newest).map(|row| row.updated_ms).filter(|ms| *ms >= began.0).max();
+    // The judge of its answers may have asked for more time.
+    let decided = service.decision.iter().filter(|_| service.spec.is_judged_by_answers() && !is_rollback);
+    let started = slots.iter().filter_map(OccupiedSlot::newest).map(|row| row.updated_ms);
+    let newest = started.chain(decided.map(|decision| decision.at.0)).filter(|ms| *ms >= began.0).max();
     // If failures have no consequence, there is no monitoring period (swarmkit's updater).
     let monitored = newest.filter(|_| config.failure_action != FailureAction::Continue);
     let until = monitored.map_or(now, |ms| Timestamp(ms).after(config.monitor));

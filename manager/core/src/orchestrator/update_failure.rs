@@ -40,7 +40,7 @@ pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &
 }
 
 /// Whether a stop of the service's task stops a program with data: its own, or one in its network namespace.
-pub(super) fn holds_data(state: &State, service: &Service) -> bool {
+pub(crate) fn holds_data(state: &State, service: &Service) -> bool {
     service.spec.task.holds_data() || in_network_of(state, service).any(|other| other.spec.task.holds_data())
 }
 

@@ -18,6 +18,6 @@ pub mod recorder;
 mod shared_tests;
 pub mod stack_storage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use recorder::Recorder;

@@ -19,7 +19,7 @@ pub(super) fn world() -> World {
     World::new().nodes(3).with_manager()
 }
 
-pub(super) fn mount(source: &str, volume: Option<VolumeOptions>) -> impl FnOnce(&mut ServiceSpec) + use<> {
+pub(crate) fn mount(source: &str, volume: Option<VolumeOptions>) -> impl FnOnce(&mut ServiceSpec) + use<> {
     let (source, target) = (source.to_owned(), format!("/{source}"));
     let mount = Mount {
         kind: MountKind::Volume,

@@ -18,7 +18,7 @@ pub fn problems(sent: Timestamp, now: Timestamp, copy: Option<IpAddr>) -> Vec<No
         Check::failed(
             IDENTITY,
             format!("the host at {address} has a copy of this node's disk, and is refused"),
-            "on that host run `docker swarm leave --force`, then join it as a new node",
+            "on that host run `skep swarm leave --force`, then join it as a new node",
         )
     });
     clock(sent, now).into_iter().chain(copy).filter_map(NodeProblem::of).collect()

@@ -22,13 +22,13 @@ const DETOUR_SHOWN_AFTER: Duration = Duration::from_secs(20);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
-        "the managers do not know this node, as after the restore of a backup from before it joined: run `docker swarm \
+        "the managers do not know this node, as after the restore of a backup from before it joined: run `skep swarm \
          leave --force` here, then join again"
     )]
     Unknown,
     #[error(
         "this node has followed a later history of the cluster than the managers have, as after the return of an old \
-         disk. To continue with the managers' state, check the clock of one and run `docker swarm init \
+         disk. To continue with the managers' state, check the clock of one and run `skep swarm init \
          --force-new-cluster` there"
     )]
     Ahead,
@@ -98,14 +98,14 @@ impl Troubles {
                 Refusal::Unknown => Check::failed(
                     "membership",
                     format!("it refuses {who}, which joined after the backup that was restored and may run tasks"),
-                    "there, run `docker swarm leave --force`, then join again",
+                    "there, run `skep swarm leave --force`, then join again",
                 ),
                 Refusal::Ahead => Check::failed(
                     "history",
                     format!(
                         "it refuses {who}, which has followed a later history of the cluster than the managers have"
                     ),
-                    "to continue with the managers' state, check the clock of one and run `docker swarm init \
+                    "to continue with the managers' state, check the clock of one and run `skep swarm init \
                      --force-new-cluster` there",
                 ),
             })

@@ -34,6 +34,9 @@ pub struct Stack {
     /// The last `x-protect`. Only another one replaces what a command has set since.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protection_in_file: Option<Policy>,
+    /// The index of the log at which a user last emptied some of its storage; 0 for never.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub emptied_at: u64,
 }
 
 /// The parts of a [`Stack`] that an apply replaces.
@@ -50,6 +53,11 @@ impl Stored for Stack {
 }
 
 impl Stack {
+    /// Whether the work that the present tasks of a service have done once may be gone.
+    pub fn was_emptied_after(&self, service: &super::Service) -> bool {
+        service.spec_version < self.emptied_at
+    }
+
     pub fn new(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }

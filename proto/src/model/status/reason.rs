@@ -95,6 +95,11 @@ pub enum Reason {
         seconds: u64,
         has_ended: bool,
     },
+    /// It answers the first page of a route with an error of the server; without a `status`, it does not answer.
+    BadAnswer {
+        route: String,
+        status: Option<u16>,
+    },
     /// No decision depends on it, or this release does not know its code.
     Other {
         detail: String,
@@ -174,6 +179,8 @@ impl fmt::Display for Reason {
                 with_detail(f, &format!("task: non-zero exit ({exit_code})"), detail)
             }
             Self::Unhealthy { detail, .. } => with_detail(f, "task: unhealthy container", detail),
+            Self::BadAnswer { route, status: Some(status) } => write!(f, "it answers {route} with {status}"),
+            Self::BadAnswer { route, status: None } => write!(f, "it does not answer {route}"),
             Self::NotListening { port, has_ended: true, .. } => {
                 write!(f, "it ended before it listened on port {port}")
             }

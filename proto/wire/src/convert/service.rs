@@ -5,6 +5,7 @@ use super::error::At;
 use super::field::{Field, choice, message, record, required};
 use crate::objects as wire;
 use crate::objects::service_mode::{Global, GlobalJob, Mode, Replicated, ReplicatedJob};
+use skep_proto::model::awaited_ports::Page;
 use skep_proto::model::canary::Canary;
 use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::order::{Members, Order, Pace};
@@ -44,7 +45,17 @@ record!(Order { members, partition, deadline, failures, pace, is_in_mesh });
 record!(Pace { surge, unavailable, min_ready, deadline, waits_out_failures });
 choice!(Members { Ordered, Parallel });
 record!(PreviousSpec { spec, spec_version });
-record!(UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports });
+record!(UpdateConfig {
+    parallelism,
+    delay,
+    failure_action,
+    monitor,
+    max_failure_ratio,
+    order,
+    awaited_ports,
+    awaited_pages
+});
+record!(Page { route, port, host, path, is_secure });
 choice!(FailureAction { Pause, Continue, Rollback });
 choice!(UpdateOrder { StopFirst, StartFirst });
 record!(UpdateStatus { state, started_at, completed_at, message });

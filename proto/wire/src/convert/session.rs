@@ -43,7 +43,7 @@ record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
 record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited, owns_names });
-record!(AwaitedPorts { ports, timeout, published });
+record!(AwaitedPorts { ports, timeout, published, pages });
 
 impl From<&AgentMessage> for wire::AgentMessage {
     fn from(value: &AgentMessage) -> Self {

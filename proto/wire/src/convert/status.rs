@@ -63,6 +63,7 @@ variants! { Reason in reason:
     Exited { exit_code, is_out_of_memory, detail }
     Unhealthy { is_out_of_memory, detail }
     NotListening { port, seconds, has_ended }
+    BadAnswer { route, status }
     Other { detail }
 }
 variants! { VolumeProblem in volume_problem:

@@ -220,7 +220,8 @@ structs! {
     Clearance { is_cleared, pre_deploy, has_completed }
     PreDeployRun { step, task, has_failed }
     PreDeployStep { command, args, image, user, dir, env, privileged }
-    AwaitedPorts { ports, timeout, published }
+    AwaitedPorts { ports, timeout, published, pages }
+    Page { route, port, host, path, is_secure }
     Canary { stable, began, step, since }
     Decision { at, text }
     GatewaySettings {
@@ -237,7 +238,7 @@ structs! {
     Order { members, partition, deadline, failures, pace, is_in_mesh }
     Pace { surge, unavailable, min_ready, deadline, waits_out_failures }
     PreviousSpec { spec, spec_version }
-    UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports }
+    UpdateConfig { parallelism, delay, failure_action, monitor, max_failure_ratio, order, awaited_ports, awaited_pages }
     UpdateStatus { state, started_at, completed_at, message }
     EndpointSpec { mode, ports, redirects }
     PortConfig { name, protocol, target, published, mode, address }
@@ -466,6 +467,7 @@ variants! { Reason:
     Exited { exit_code, is_out_of_memory, detail }
     Unhealthy { is_out_of_memory, detail }
     NotListening { port, seconds, has_ended }
+    BadAnswer { route, status }
     Other { detail }
 }
 variants! { VolumeProblem:

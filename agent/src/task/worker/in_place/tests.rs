@@ -102,7 +102,7 @@ async fn a_stop_outlasts_the_daemon() {
 async fn a_slow_start_outlasts_its_health_check_and_the_time_for_its_ports() {
     let world = world(RestartCondition::Any, None);
     world.node.set_closed(ID, 80, true);
-    let awaited = Some(AwaitedPorts { ports: vec![80], timeout: LONG / 2, published: vec![80] });
+    let awaited = Some(AwaitedPorts { ports: vec![80], timeout: LONG / 2, published: vec![80], pages: Vec::new() });
     world.managers.assign(AssignedTask { awaited, ..task(1, TaskState::Running) });
     sleep(LONG).await;
     assert!(matches!(world.managers.inner().last[&ID].reason, Some(Reason::NotListening { .. })));
@@ -206,7 +206,7 @@ async fn a_task_with_data_is_not_stopped_for_being_late_with_the_life_cycle_of_s
     let world = world(RestartCondition::Any, None);
     Arc::make_mut(world.managers.inner().spec.as_mut().unwrap()).task.restarts_in_place = false;
     world.node.set_closed(ID, 80, true);
-    let awaited = Some(AwaitedPorts { ports: vec![80], timeout: LONG / 2, published: vec![80] });
+    let awaited = Some(AwaitedPorts { ports: vec![80], timeout: LONG / 2, published: vec![80], pages: Vec::new() });
     world.managers.assign(AssignedTask { awaited, ..task(1, TaskState::Running) });
     sleep(LONG).await;
     let status = world.managers.inner().last[&ID].clone();

@@ -22,6 +22,9 @@ pub fn lines(
     problems: &mut Problems,
 ) -> Vec<String> {
     let mut variables = files.map(|node| from_files(node, names, problems)).unwrap_or_default();
+    if let Some(node) = files.filter(|_| variables.is_empty()) {
+        problems.references_at(node.location).lacks_file = true;
+    }
     let mut locations = BTreeMap::new();
     if let Some(node) = environment {
         for (name, value, location) in pairs(node, problems) {
@@ -38,6 +41,9 @@ pub fn lines(
         }
     }
     let of_files = files.map(|node| node.location).unwrap_or_default();
+    for (name, _) in variables.iter().filter(|(name, value)| value.is_empty() && !locations.contains_key(*name)) {
+        problems.references_at(of_files).empty_in_files.insert(name.clone());
+    }
     let line = |(name, value): (String, String)| {
         let location = locations.get(&name).copied().unwrap_or(of_files);
         braces(format!("{name}={value}"), location, problems)

@@ -238,5 +238,5 @@ fn a_late_task_with_data_is_reported_as_still_starting_and_its_log_comes_first()
     assert_eq!(problems(&world), ["db is still starting: nothing listened on port 80"]);
     let found = findings::find(&world.overview(), &Outputs::new());
     let advice = &found.iter().find(|one| one.code == Code::ServiceCannotStart).unwrap().advice;
-    assert_eq!((&advice[0], &*advice[1].command), (&Advice::logs("db"), "docker service rollback db"));
+    assert_eq!((&advice[0], &*advice[1].command), (&Advice::logs("db"), "skep service rollback db"));
 }

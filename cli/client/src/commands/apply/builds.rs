@@ -8,6 +8,7 @@ use skep_docker_json::types::image::Distribution;
 use skep_manifest::Stack;
 use skep_manifest::stack::{ImageBuild, StackService};
 
+use super::build_output::Folded;
 use crate::client::{Client, encode};
 use crate::commands::build::{self, BuildFlags};
 
@@ -17,24 +18,43 @@ use crate::commands::build::{self, BuildFlags};
 /// # Errors
 /// Of the first build that fails, before anything in the cluster is changed.
 pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::Result<()> {
-    for service in &mut stack.parts.services {
+    let image_of = |service: &StackService| service.spec.task.images().next().unwrap_or_default().to_owned();
+    // Each build with the positions of its services. Equal ones run once.
+    let mut builds: Vec<(ImageBuild, Vec<usize>)> = Vec::new();
+    for (position, service) in stack.parts.services.iter().enumerate() {
         let Some(build) = &service.build else { continue };
-        let image = service.spec.task.containers.first().map(|container| container.image.clone()).unwrap_or_default();
         if let Some(missing) = missing_source(build) {
-            let missing = missing.display();
+            let (missing, image) = (missing.display(), image_of(service));
             ensure!(build.has_image, "{}: {missing} to build from does not exist", service.key);
             eprintln!("warning: {}: {missing} does not exist, so nothing is built: {image} runs as it is", service.key);
             continue;
         }
+        let build = ImageBuild { has_image: false, ..build.clone() };
+        match builds.iter_mut().find(|(other, _)| *other == build) {
+            Some((_, services)) => services.push(position),
+            None => builds.push((build, vec![position])),
+        }
+    }
+    for (mut build, positions) in builds {
+        let services = || positions.iter().map(|position| &stack.parts.services[*position]);
+        let (images, keys): (Vec<_>, Vec<_>) = services().map(|one| (image_of(one), one.key.clone())).unzip();
+        let keys = skep_plan::listed(&keys, "and");
+        build.tags.extend(images.iter().filter(|image| **image != images[0]).cloned());
         if !is_quiet {
-            eprintln!("building {image} for {}", service.key);
+            eprintln!("building {} for {keys}", images[0]);
         }
-        let built = build::build(flags(&stack.name, build, &image, is_quiet), client, &mut std::io::stderr()).await;
-        let built = built.with_context(|| format!("building the image of {}", service.key))?;
-        if built.code != ExitCode::SUCCESS {
-            bail!("the image of {} was not built; nothing was changed", service.key);
+        let mut output = Folded::new(std::io::stderr());
+        let built = build::build(flags(&stack.name, &build, &images[0], is_quiet), client, &mut output).await;
+        let cached = output.finish()?;
+        if built.with_context(|| format!("building the image of {keys}"))?.code != ExitCode::SUCCESS {
+            bail!("the image of {keys} was not built; nothing was changed");
         }
-        pin(client, service, &image).await?;
+        if cached > 0 {
+            eprintln!("{cached} {} cached", if cached == 1 { "step was" } else { "steps were" });
+        }
+        for (position, image) in positions.into_iter().zip(&images) {
+            pin(client, &mut stack.parts.services[position], image).await?;
+        }
     }
     Ok(())
 }

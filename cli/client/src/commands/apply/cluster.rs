@@ -51,7 +51,11 @@ pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer
         until_idle(client, &request.wanted.name, true).await?;
         answer = client.post("/skep/stacks/apply", request).await;
     }
-    let answer = answer.map_err(explained)?;
+    let in_doubt = |error: anyhow::Error| match request.dry_run || error.is::<ApiError>() {
+        true => explained(error),
+        false => error.context("the apply may have been written; the same files again show that, and do the rest"),
+    };
+    let answer = answer.map_err(in_doubt)?;
     serde_json::from_slice(&answer).context("the daemon's plan has an unexpected form")
 }
 

@@ -1,8 +1,9 @@
 //! `skep apply`: changes the cluster to match files.
 //!
 //! `inputs` reads the files into a stack, and `builds` makes its images. `cluster` sends it to a manager, which plans and
-//! stores it, and follows the leader's progress; `files` adds the mounted files. `wait` watches the release. `watch`
+//! writes it; `files` adds the mounted files. `wait` watches the release. `watch`
 //! repeats all of it.
+mod build_output;
 mod builds;
 mod checkout;
 pub mod cluster;
@@ -10,6 +11,7 @@ pub mod commit;
 pub mod export;
 mod files;
 pub mod for_run;
+mod hints;
 mod inputs;
 mod interrupt;
 mod wait;
@@ -269,6 +271,10 @@ async fn build_and_apply(
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
     let offers = command.files.offers(stack.checkout.as_ref())?;
+    if let (Some(last), Some(_)) = (&last, &stack.checkout) {
+        let dropped = hints::dropped_hosts(&skep_plan::Wanted::from(&stack), &last.wanted);
+        may_drop(&dropped, command.how.output == Output::Text && !command.watch && crate::terminal::can_ask())?;
+    }
     if !command.no_build {
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
@@ -342,7 +348,9 @@ pub async fn apply(
     }
     let stopped = || "stopped waiting; the cluster has all changes, and continues to apply them".to_owned();
     match release {
-        Some(number) => interrupt.or(wait::wait(client, (stack, number), flags.wait, timeout, show), stopped).await,
+        Some(number) => {
+            interrupt.or(wait::wait(client, (&request.wanted, number), flags.wait, timeout, show), stopped).await
+        }
         None => interrupt.or(wait_for_each(client, &awaited, timeout), stopped).await,
     }
 }
@@ -395,6 +403,17 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
         "{}\nskep can run that now. It then holds for all services on that node.",
         lines.join("\n")
     ))
+}
+
+/// Such as when the variables of staging are applied to production. A script only gets a warning.
+fn may_drop(hosts: &[String], can_ask: bool) -> anyhow::Result<()> {
+    let text = format!("after this apply, the stack no longer serves {}", skep_plan::listed(hosts, "and"));
+    match can_ask {
+        _ if hosts.is_empty() => {}
+        true => ensure!(super::confirm(&format!("{}.", super::capitalized(&text)))?, "nothing was changed"),
+        false => eprintln!("warning: {text}"),
+    }
+    Ok(())
 }
 
 fn may_lose(losses: &[&Loss]) -> anyhow::Result<bool> {

@@ -10,6 +10,7 @@ use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use skep_docker_json::types::task::Task;
+use skep_plan::Wanted;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::history::Failures;
 use skep_proto::model::stack::release::State;
@@ -18,7 +19,7 @@ use skep_proto::text::printable;
 use skep_stack::release::{ReleaseStatus, ServiceStatus};
 use tokio::time::Instant;
 
-use super::cluster;
+use super::{cluster, hints};
 use crate::client::output;
 use crate::client::{Client, encode, whole};
 
@@ -62,11 +63,12 @@ pub enum Until {
 /// A release that has failed or is superseded, the time limit, and a cluster that is unreachable for long.
 pub async fn wait(
     client: &Client,
-    (stack, number): (&str, u64),
+    (wanted, number): (&Wanted, u64),
     until: Until,
     timeout: Duration,
     show: Show,
 ) -> anyhow::Result<()> {
+    let stack = &wanted.name;
     let (mut progress, mut logs) = (Progress::new(show), FailureLogs::default());
     let (start, mut was_serving) = (Instant::now(), false);
     let mut answered = start;
@@ -107,9 +109,9 @@ pub async fn wait(
                 for ServiceStatus { name, .. } in services.iter().filter(|service| service.restarts_after_success) {
                     progress.say(&format!("note: {name} exits by itself, and is started again each time; use restart: \"no\" to run it once"));
                 }
-                if was_serving {
-                    progress.say(&format!("stack {stack}: the release has succeeded"));
-                }
+                progress.finish();
+                progress.say(&format!("stack {stack}: the release has succeeded"));
+                hints::addresses(wanted).iter().for_each(|line| progress.say(&format!("  {}", printable(line))));
                 return Ok(());
             }
             State::Superseded { by_revision, .. } => {
@@ -121,6 +123,7 @@ pub async fn wait(
                     report.lines = recorded_lines(client, &failure.service).await.unwrap_or_default();
                 }
                 let advice = advice(client, &failure.service).await.unwrap_or_default();
+                let advice = hints::about_owners(wanted, &failure.service, &report.lines).unwrap_or_default() + &advice;
                 let undo = String::from_iter(failure.outcome(stack).iter().map(|line| format!("\n{line}")));
                 bail!("{failure}{report}{advice}{undo}");
             }
@@ -269,6 +272,16 @@ impl Progress {
         self.reported.insert(state.name.clone(), line);
     }
 
+    /// Leaves the bars as they are, so that further lines come below them.
+    fn finish(&mut self) {
+        let Some((_, bars)) = self.bars.take() else { return };
+        bars.values().for_each(ProgressBar::abandon);
+        if !bars.is_empty() {
+            // The cursor is at the end of the last bar.
+            eprintln!();
+        }
+    }
+
     /// Prints a line for people, but not twice in a row.
     fn say(&mut self, line: &str) {
         if self.show != Show::Text || self.last_said == line {
@@ -284,11 +297,6 @@ impl Progress {
 
 impl Drop for Progress {
     fn drop(&mut self) {
-        let Some((_, bars)) = &self.bars else { return };
-        bars.values().for_each(ProgressBar::abandon);
-        if !bars.is_empty() {
-            // The cursor is at the end of the last bar.
-            eprintln!();
-        }
+        self.finish();
     }
 }

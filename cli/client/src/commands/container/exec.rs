@@ -39,7 +39,7 @@ pub struct ProcessFlags {
     env_file: Vec<PathBuf>,
     /// Connect standard input
     #[arg(short, long)]
-    interactive: bool,
+    pub interactive: bool,
     /// Grant all capabilities
     #[arg(long)]
     privileged: bool,

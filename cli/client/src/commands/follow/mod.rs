@@ -186,7 +186,7 @@ fn path(stack: &str) -> String {
     format!("/skep/follows/{}", encode(stack))
 }
 
-async fn list(client: &Client) -> anyhow::Result<Vec<Following>> {
+pub async fn list(client: &Client) -> anyhow::Result<Vec<Following>> {
     Ok(serde_json::from_slice(&client.call(Method::GET, "/skep/follows", None).await.map_err(explained)?)?)
 }
 

@@ -175,15 +175,16 @@ impl Action {
 #[boxed(?Send)]
 pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
     let mut action = command.action;
-    if let Action::Run(flags) = &action
-        && let Some(key) = flags.service_and_command.first()
-    {
-        super::apply::for_run::prepare(client, key).await?;
-    }
+    let edits = match &action {
+        Action::Run(flags) if !flags.deployed => {
+            super::apply::for_run::prepare(client, flags.service_and_command.first().map_or("", String::as_str)).await?
+        }
+        _ => Default::default(),
+    };
     super::project::qualify_services(client, action.services()).await;
     match action {
         Action::Exec(flags) => return one_off::exec(flags, client).await,
-        Action::Run(flags) => return one_off::run(flags, client).await,
+        Action::Run(flags) => return one_off::run(flags, edits, client).await,
         Action::Create(flags) => {
             let mut spec = flags.spec()?;
             flags.files.apply(spec.task_template.container_spec.get_or_insert_default(), client).await?;

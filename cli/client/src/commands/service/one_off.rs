@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{POLL, get};
 use crate::client::output::Printed;
 use crate::client::{Client, encode, is_not_found, parse, whole};
+use crate::commands::apply::for_run::Edits;
 use crate::commands::container::attach;
 use crate::commands::container::exec::{ProcessFlags, execute};
 use crate::commands::{filters, text};
@@ -55,9 +56,13 @@ pub struct ExecFlags {
 
 /// Run a command once, with the image, variables, secrets, volumes and networks of a service
 ///
-/// It gets none of the service's connections. Its output is printed, and its exit code is this command's.
+/// In the directory of a Compose file, these are what the file says now. The command gets none of the service's
+/// connections. Its output is printed, and its exit code is this command's.
 #[derive(Debug, Args)]
 pub struct RunFlags {
+    /// Use the service as it is deployed, whatever the Compose file says
+    #[arg(long)]
+    pub(super) deployed: bool,
     /// Program to run instead of the entry point
     #[arg(long)]
     entrypoint: Option<String>,
@@ -81,7 +86,17 @@ pub struct RunFlags {
 pub async fn exec(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
     let (name, command) = split(&flags.service_and_command)?;
     ensure!(!command.is_empty(), "a command is required");
-    execute(flags.process, &flags.task.container(client, name).await?, command, client).await
+    let is_connected = flags.process.interactive;
+    let code = execute(flags.process, &flags.task.container(client, name).await?, command, client).await?;
+    warn_of_input(is_connected);
+    Ok(code)
+}
+
+/// Compose connects the input without a flag. This is asked at the end, when a pipe has had time to fill.
+fn warn_of_input(is_connected: bool) {
+    if !is_connected && terminal::has_unread_input() {
+        eprintln!("warning: the command has not got your input: add -i");
+    }
 }
 
 impl TaskChoice {
@@ -112,14 +127,15 @@ fn container_of(task: &Task) -> Option<&str> {
     task.status.container_status.as_ref().map(|status| status.container_id.as_str()).filter(|id| !id.is_empty())
 }
 
-pub async fn run(flags: RunFlags, client: &Client) -> anyhow::Result<ExitCode> {
+pub async fn run(flags: RunFlags, edits: Edits, client: &Client) -> anyhow::Result<ExitCode> {
     let (name, command) = split(&flags.service_and_command)?;
     ensure!(
         !(flags.tty && flags.interactive) || terminal::is_input_a_terminal(),
         "the input device is not a TTY: -t needs one"
     );
     // Untyped, so that settings of a later release are kept.
-    let original: Value = client.get(&format!("/services/{}", encode(name))).await?;
+    let mut original: Value = client.get(&format!("/services/{}", encode(name))).await?;
+    edits.apply(&mut original["Spec"]["TaskTemplate"]["ContainerSpec"]);
     let spec = one_off(&original["Spec"], command, &flags)?;
     let signals = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let mut signals = signals.map(signal).into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -132,6 +148,7 @@ pub async fn run(flags: RunFlags, client: &Client) -> anyhow::Result<ExitCode> {
     };
     let removed = client.call(Method::DELETE, &format!("/services/{id}"), None).await;
     removed.with_context(|| format!("the service {} is left: remove it", text(&spec["Name"])))?;
+    warn_of_input(flags.interactive);
     result
 }
 

@@ -1,0 +1,55 @@
+//! What an apply tells its user beside the plan and the verdict. Pure.
+
+use std::collections::BTreeSet;
+
+use skep_plan::Wanted;
+use skep_proto::command_line::quote;
+use skep_proto::model::ServiceSpec;
+use skep_proto::model::route::Tls;
+
+/// Addresses that are listed at the end of an apply.
+const MAX_ADDRESSES: usize = 8;
+
+/// Where visitors find the services of the files.
+pub fn addresses(wanted: &Wanted) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (name, spec) in &wanted.services {
+        for route in spec.forwarded_routes().filter(|route| !route.host.is_empty()) {
+            let scheme = if route.tls == Tls::None { "http" } else { "https" };
+            lines.push(format!("{name}: {scheme}://{}{}", route.host, route.path));
+        }
+        for (port, published) in spec.ports().filter_map(|port| Some((port, port.published.filter(|n| *n > 0)?))) {
+            lines.push(format!(
+                "{name}: port {published}{}",
+                port.address.map_or(String::new(), |at| format!(" of {at}"))
+            ));
+        }
+    }
+    lines.dedup();
+    if lines.len() > MAX_ADDRESSES {
+        let more = lines.split_off(MAX_ADDRESSES).len();
+        lines.push(format!("and {more} more: see `skep route ls` and `skep service ls`"));
+    }
+    lines
+}
+
+/// The hosts that the services of the files had at the last apply, and that no service of the stack has now.
+pub fn dropped_hosts(wanted: &Wanted, last: &Wanted) -> Vec<String> {
+    fn hosts<'a>(specs: impl Iterator<Item = &'a ServiceSpec>) -> BTreeSet<&'a String> {
+        specs.flat_map(ServiceSpec::routes).map(|route| &route.host).filter(|host| !host.is_empty()).collect()
+    }
+    let others = last.services.iter().filter(|(name, _)| !wanted.services.contains_key(*name)).map(|(_, spec)| spec);
+    let served = hosts(wanted.services.values().chain(others));
+    hosts(last.services.values()).difference(&served).map(|host| (*host).clone()).collect()
+}
+
+/// For a service whose log says that it may not write. Sent files keep the owner that they have on the client.
+pub fn about_owners(wanted: &Wanted, service: &str, log: &[String]) -> Option<String> {
+    let is_refusal = |line: &String| line.to_lowercase().contains("permission denied") || line.contains("EACCES");
+    let relative = &wanted.checkout.as_ref()?.services.get(service)?.relative;
+    let mounts = wanted.services.get(service)?.mounts().filter(|mount| !mount.read_only);
+    let paths = Vec::from_iter(mounts.filter_map(|mount| Some((&mount.target, relative.get(&mount.target)?))));
+    let refusal = log.iter().rfind(|line| is_refusal(line))?;
+    let (_, path) = paths.iter().find(|(target, _)| refusal.contains(*target)).or(paths.first())?;
+    Some(format!("\n  if its user may not write to {path}: skep stack files chown -R UID:GID {}", quote(path)))
+}
