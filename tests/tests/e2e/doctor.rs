@@ -118,12 +118,12 @@ fn the_advice_for_a_host_that_joined_again_removes_its_old_node() {
     let mut advice = String::new();
     eventually("only the old node is a problem", || {
         let (_, text) = doctor(&lab, "m1", &[]);
-        let command = text.lines().find_map(|line| line.split_once("remove the old node: docker "));
+        let command = text.lines().find_map(|line| line.split_once("remove the old node: skep "));
         ensure!(command.is_some() && !text.contains(" -> "), "{text}");
         command.unwrap().1.clone_into(&mut advice);
         Ok(())
     });
-    lab.docker("m1", &advice).unwrap();
+    assert!(lab.skep_command("m1", &advice.split(' ').collect::<Vec<_>>()).status().unwrap().success(), "{advice}");
     eventually("all is well", || is_well(&lab));
 }
 
@@ -138,14 +138,14 @@ fn only_a_lost_node_is_blamed_for_its_global_task_and_the_advice_removes_it() {
     let mut advice = String::new();
     eventually("the node is down", || {
         let (_, text) = doctor(&lab, "m1", &[]);
-        let command = text.lines().find_map(|line| line.split_once("remove the node: docker "));
+        let command = text.lines().find_map(|line| line.split_once("remove the node: skep "));
         ensure!(command.is_some(), "{text}");
         command.unwrap().1.clone_into(&mut advice);
         Ok(())
     });
     let (_, text) = doctor(&lab, "m1", &["--verbose"]);
     assert!(text.contains("ok      m1: store: routes traffic to 1 task"), "{text}");
-    lab.docker("m1", &advice).unwrap();
+    assert!(lab.skep_command("m1", &advice.split(' ').collect::<Vec<_>>()).status().unwrap().success(), "{advice}");
     eventually("all is well", || is_well(&lab));
 }
 

@@ -59,7 +59,7 @@ pub fn judge(input: &Input<'_>, watch: &mut Option<Watch>) -> Option<Service> {
     let new = |before| Watch { version: service.spec_version, before, mark: None, rolled_back_at: None };
     let known = match watch.take() {
         Some(known) if known.version == service.spec_version => known,
-        Some(earlier) if earlier.is_needed(now) => new(earlier.before),
+        Some(earlier) if earlier.is_needed(now) && earlier.before.requests >= ENOUGH => new(earlier.before),
         Some(_) | None => new(measured.recent(now)),
     };
     let watch = watch.insert(known);
