@@ -20,7 +20,10 @@ pub fn warnings(plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     for step in &plan.steps {
         let Step::ChangeService { name, spec, fields, .. } = step else { continue };
-        let Some((_, passwords, command)) = known(spec).filter(|_| spec.task.holds_data()) else { continue };
+        if !spec.task.holds_data() {
+            continue;
+        }
+        let Some((_, passwords, command)) = known(spec) else { continue };
         let changed = fields.iter().filter(|field| field.old.is_some() && field.new.is_some());
         for variable in changed.filter_map(|field| field.variable()).filter(|name| passwords.contains(name)) {
             warnings.push(format!(

@@ -19,8 +19,10 @@ pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<S
             }
         }
         services.sort_by_key(|one| !first.contains(&one.name));
-        for one in services.iter_mut().filter(|_| is_rollback) {
-            one.restore = Some(Restore { has_completed: completed.contains(&one.name) });
+        if is_rollback {
+            for one in services.iter_mut() {
+                one.restore = Some(Restore { has_completed: completed.contains(&one.name) });
+            }
         }
     }
 }

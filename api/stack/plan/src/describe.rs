@@ -66,7 +66,10 @@ pub fn short_image(image: &str) -> String {
 
 /// For a site of a Compose file whose tasks are replaced.
 pub fn wait_of_visitors(spec: &ServiceSpec) -> Option<&'static str> {
-    let update = spec.update.as_ref().filter(|_| spec.task.restarts_in_place && spec.is_exposed())?;
+    if !spec.task.restarts_in_place || !spec.is_exposed() {
+        return None;
+    }
+    let update = spec.update.as_ref()?;
     let has_many = spec.annotations.labels.get(VOLUME_WRITERS_LABEL).is_some_and(|writers| writers == "many");
     let has_others = match spec.mode {
         ServiceMode::Replicated { replicas: 0 } => return None,

@@ -17,8 +17,8 @@ pub fn create(id: NetworkId, spec: NetworkSpec, state: &State) -> Result<Change,
     Ok(Change::create(&created(id, spec, state)?))
 }
 
-/// For a stack, whose services may follow in the same transaction. The store refuses the change if another network has
-/// taken the subnets meanwhile.
+/// Allocates the subnets at once, so that a stack's services can use the network in the same transaction. The store
+/// refuses the change if the subnets have been allocated to another network in the meantime.
 pub fn create_with_subnets(id: NetworkId, spec: NetworkSpec, state: &State) -> Result<Change, ControlError> {
     let network = crate::allocator::with_subnets(state, &created(id, spec, state)?, state.claims());
     let text = "no subnet is free for it: remove unused networks, or name a subnet";

@@ -19,7 +19,7 @@ use crate::model::document::{Kind, Stored};
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Release {
-    /// That of its revision. When the same files are applied again, their release begins anew under its number.
+    /// The number of its revision. Applying the same files again restarts the release with the same number.
     pub number: u64,
     /// It differs from `number` only in releases of 0.5.0, which counted each apply.
     pub revision: u64,

@@ -22,7 +22,9 @@ pub fn lines(
     problems: &mut Problems,
 ) -> Vec<String> {
     let mut variables = files.map(|node| from_files(node, names, problems)).unwrap_or_default();
-    if let Some(node) = files.filter(|_| variables.is_empty()) {
+    if let Some(node) = files
+        && variables.is_empty()
+    {
         problems.references_at(node.location).lacks_file = true;
     }
     let mut locations = BTreeMap::new();

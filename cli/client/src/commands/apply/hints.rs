@@ -1,4 +1,4 @@
-//! What an apply tells its user beside the plan and the verdict. Pure.
+//! The hints and warnings that an apply prints in addition to its plan and its result. Pure.
 
 use std::collections::BTreeSet;
 
