@@ -3,6 +3,7 @@
 
 mod administration;
 mod admission;
+mod advice;
 mod alone;
 mod apply;
 mod apply_cluster;

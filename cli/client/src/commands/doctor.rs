@@ -33,7 +33,8 @@ pub struct DoctorFlags {
 /// When the daemon does not answer.
 pub async fn run(flags: DoctorFlags, client: &Client) -> anyhow::Result<ExitCode> {
     if let Some(path) = &flags.discard {
-        client.call(http::Method::DELETE, &format!("/skep/documents?path={}", encode(path)), None).await?;
+        let route = format!("/skep/documents?path={}", encode(path));
+        client.clone().with_version(None).call(http::Method::DELETE, &route, None).await?;
         println!("{}", printable(path));
         return Ok(ExitCode::SUCCESS);
     }
