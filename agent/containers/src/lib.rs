@@ -20,6 +20,7 @@ mod lifecycle;
 mod links;
 mod listening;
 pub mod networks;
+mod originals;
 mod recovery;
 mod resources;
 mod root_binds;

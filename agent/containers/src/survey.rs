@@ -26,7 +26,7 @@ const NETWORK_FILE_SYSTEMS: [u32; 10] = [
 
 impl NodeEngine {
     pub(super) async fn survey(&self, query: SurveyQuery) -> Result<Survey, EngineError> {
-        let SurveyQuery { listening, pages, paths, digests, volumes, devices, project, written } = query;
+        let SurveyQuery { listening, pages, paths, digests, originals, volumes, devices, project, written } = query;
         let container = |plain: &Container| {
             let found = FoundContainer {
                 id: plain.config.id.to_string(),
@@ -63,6 +63,7 @@ impl NodeEngine {
         let digests = move || digests.into_iter().filter_map(|path| digest(&path).map(|found| (path, found))).collect();
         Ok(Survey {
             digests: skep_io::task::spawn_blocking(digests).await.unwrap_or_default(),
+            edited: self.edited_originals(originals).await,
             listening,
             answered: self.answered(&pages).await,
             paths: paths.map_err(|_| EngineError::Unsupported("the daemon is stopping".into()))?,

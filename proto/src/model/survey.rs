@@ -9,6 +9,7 @@ use super::awaited_ports::Page;
 use super::compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
 use super::engine::{Container, ContainerRestart};
 use super::mount_source::MountSource;
+use super::sent_files::SentFiles;
 use crate::digest::Digest;
 
 /// A larger file is data, and no configuration.
@@ -27,6 +28,9 @@ pub struct SurveyQuery {
     /// Paths of files whose content is to be compared.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub digests: BTreeSet<String>,
+    /// Copies of files whose original this node has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub originals: Vec<SentFiles>,
     pub volumes: BTreeSet<String>,
     /// Names of CDI devices.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -52,6 +56,9 @@ pub struct Survey {
     /// Without files above [`MAX_COMPARED_BYTES`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub digests: BTreeMap<String, Digest>,
+    /// The relative paths among [`SurveyQuery::originals`] that differ from what was sent.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub edited: BTreeSet<String>,
     pub volumes: BTreeMap<String, FoundVolume>,
     pub containers: Vec<FoundContainer>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

@@ -216,3 +216,45 @@ fn connect_beside_the_bridge_of_compose(lab: &Lab) {
     assert!(format!("{refusal:#}").contains("is not connected"), "{refusal:#}");
     docker("network disconnect shop_default tool");
 }
+
+const EDITED: &str = r#"
+name: shop
+x-idle: &idle {image: "busybox:test", command: sleep 9999, stop_signal: SIGKILL, restart: always}
+services:
+  web: {<<: *idle, volumes: ["./conf:/conf:ro"], deploy: {placement: {constraints: [node.role==worker]}}}
+  app: {<<: *idle, volumes: ["./app:/app"]}
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn an_edit_that_would_not_arrive_fails_the_restart_or_the_apply() {
+    let (lab, server, laptop) = (Lab::up(1, 1, &[]), skep_tests::shared_folder(), tempfile::tempdir().unwrap());
+    let (server, laptop) = (server.path(), laptop.path());
+    let skep = |dir: &Path, line: &str| run_in(dir, &mut lab.skep_command("m1", line));
+    load_busybox(&lab);
+    for dir in [server, laptop] {
+        fs::write(dir.join("compose.yml"), EDITED).unwrap();
+        for folder in ["conf", "app"] {
+            fs::create_dir(dir.join(folder)).unwrap();
+            fs::write(dir.join(folder).join("site"), "open").unwrap();
+        }
+    }
+    skep(server, "apply --wait=ready").unwrap();
+    compose(&lab, server, "restart web").unwrap();
+    fs::write(server.join("conf/site"), "shut").unwrap();
+    let refusal = compose(&lab, server, "restart web").unwrap_err();
+    assert!(refusal.contains("a copy of ./conf, which lacks your edit: `skep apply` sends it"), "{refusal}");
+    skep(server, "apply --wait=ready").unwrap();
+    compose(&lab, server, "restart web").unwrap();
+    assert_eq!(compose(&lab, server, "exec -T web cat /conf/site").unwrap(), "shut");
+
+    // What a container writes is no edit.
+    skep(server, "service exec app touch /app/upload").unwrap();
+    skep(laptop, "apply --dry-run").unwrap();
+    fs::write(laptop.join("app/site"), "shut").unwrap();
+    let loss = skep(laptop, "apply --wait=ready").unwrap_err();
+    assert!(loss.contains("`skep stack files put ./app/site ./app/site`"), "{loss}");
+    skep(laptop, "stack files put ./app/site ./app/site").unwrap();
+    skep(laptop, "apply --wait=ready").unwrap();
+    assert_eq!(skep(laptop, "service exec app cat /app/site").unwrap(), "shut");
+}

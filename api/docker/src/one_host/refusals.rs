@@ -13,9 +13,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
 use skep_backend::state::ClusterState;
-use skep_operations::applied;
+use skep_operations::{Surveys, applied};
 use skep_proto::labels::{OBJECT_LABEL, STACK_LABEL};
 use skep_proto::model::action::Action;
+use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{ContainerId, NodeId, Service, Task};
 
 use super::commands::{self, Change, Removal};
@@ -60,6 +61,24 @@ fn of_stop(service: &str) -> String {
         "{service} has Swarm's life cycle, so the cluster would replace a stopped container: stop it with `skep service \
          scale {service}=0`, or apply its file with `x-life-cycle: compose`"
     )
+}
+
+/// With Docker, a restart brings the edit of a mounted file. A task on another node than the original has a copy.
+async fn of_edits(app: &App, service: &Service, task: &Task) -> Option<String> {
+    let copies = service.spec.mounts().filter_map(|mount| mount.volume.as_ref()?.files.as_deref());
+    let mut edited = Vec::new();
+    for files in copies.filter(|files| files.node != task.node) {
+        let query = SurveyQuery { originals: vec![files.clone()], ..SurveyQuery::default() };
+        let found = app.backend.survey(files.node.into_iter().collect(), &query).await;
+        edited.extend(found.into_values().flat_map(|survey| survey.edited));
+    }
+    let (name, paths) = (&service.spec.annotations.name, edited.join(", "));
+    (!edited.is_empty()).then(|| {
+        format!(
+            "{name} runs on another node with a copy of {paths}, which lacks your edit: `skep apply` sends it, and \
+             starts the service with it"
+        )
+    })
 }
 
 /// Called for each list of a project's containers.
@@ -108,7 +127,10 @@ pub(crate) async fn guard(State(app): State<App>, request: Request, next: Next) 
                 Err(error) => ApiError::from(error).into_response(),
             })
         }
-        (Change::Start | Change::Restart, true) => None,
+        (Change::Start, true) if !has_ended && !task.is_stopped() => None,
+        (Change::Start | Change::Restart, true) => {
+            of_edits(&app, &service, &task).await.map(|refusal| ApiError::conflict(refusal).into_response())
+        }
     };
     match answer {
         Some(answer) => answer,

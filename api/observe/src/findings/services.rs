@@ -271,7 +271,15 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
         let inspect = format!("skep service ps --no-trunc {}", quote(name));
         (format!("{name} was rolled back{failure}"), Advice::command("See the errors of the new tasks", inspect))
     };
-    let cause = "A task with the new configuration failed, so the others keep the old one.".to_owned();
+    // An update that is paused for the answers of a site has no failed task, and its message has the reason.
+    let is_for_answers = update.state == UpdateState::Paused
+        && service.service.spec.is_judged_by_answers()
+        && failures(service).all(|task| task.status.at < update.started_at);
+    let cause = if is_for_answers {
+        format!("The new version keeps running, although {}.", update.message)
+    } else {
+        "A task with the new configuration failed, so the others keep the old one.".to_owned()
+    };
     Some(Finding {
         outcome,
         problem,

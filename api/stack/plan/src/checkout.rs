@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
 
 /// The client's side of a Compose project. It is sent with each apply, and is no part of a revision.
@@ -60,9 +61,29 @@ pub struct ClientPath {
     pub is_absolute: bool,
     /// Too much to copy to other nodes where a node has the original. Only looked at with a [`Checkout::identity`].
     pub is_large: bool,
-    /// Of a small file.
+    /// `None` if there are too many files to compare.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub digest: Option<skep_proto::digest::Digest>,
+    pub digests: Option<Digests>,
+}
+
+/// The small files of a mounted path that people edit. They show an edit that cannot reach the path of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Digests {
+    /// By the rest of their path, such as `/site.conf`. That is empty for a mounted file.
+    pub files: BTreeMap<String, Digest>,
+    /// These are the files that git tracks, so one that is missing was deleted on purpose.
+    pub are_tracked: bool,
+}
+
+impl Digests {
+    /// The files that differ from those of `earlier`, each with its content now, or `None` if it was deleted.
+    pub fn edits<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (&'a String, Option<Digest>)> {
+        let written = self.files.iter().filter(|(name, digest)| earlier.files.get(*name) != Some(digest));
+        let shows_deletions = self.are_tracked && earlier.are_tracked;
+        let deleted = earlier.files.keys().filter(move |name| shows_deletions && !self.files.contains_key(*name));
+        written.map(|(name, digest)| (name, Some(*digest))).chain(deleted.map(|name| (name, None)))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

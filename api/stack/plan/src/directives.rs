@@ -7,6 +7,7 @@ use skep_proto::digest::Digest;
 use skep_proto::model::Dialect;
 use skep_proto::model::stack::policy::Policy;
 
+use super::checkout::Digests;
 use super::variables::VariableUse;
 use super::{Field, Observed, Plan, Step, Wanted};
 
@@ -34,9 +35,9 @@ pub struct Directives {
     /// The builds of a deployment from git, by service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub builds: BTreeMap<String, Built>,
-    /// For the relative paths that are files of a node: the content that the last client had there.
+    /// For the relative paths that are a node's own: the content that the last client had there.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub node_files: BTreeMap<String, Digest>,
+    pub node_paths: BTreeMap<String, Digests>,
     /// `x-protect`. Without it the stack keeps its policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub protection: Option<Policy>,
@@ -86,7 +87,7 @@ impl Directives {
             life_cycles: self.life_cycles.clone(),
             variables: self.variables.as_ref().map(VariableUse::remembered),
             builds: self.builds.clone(),
-            node_files: self.node_files.clone(),
+            node_paths: self.node_paths.clone(),
             ..Self::default()
         }
     }

@@ -23,6 +23,7 @@ mod text;
 pub mod variables;
 mod volumes;
 mod wanted;
+mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 

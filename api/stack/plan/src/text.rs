@@ -6,12 +6,14 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_docker_json::fields::passwords::hidden;
-use skep_docker_json::fields::{sent_files, shown, value_shown};
+use skep_docker_json::fields::{sent_files, value_shown};
 use skep_proto::labels::IMAGE_LABEL;
+use skep_proto::quantity::{bytes, cpus};
 use skep_proto::text::escaped;
 use skep_proto::units::format_duration;
 
 use super::describe::short_image;
+use super::words::{self, word};
 use super::{Drift, Field, Loss, Plan, Step, describe};
 
 /// The fields for which one line stands when a mount is added, removed, or of another type.
@@ -117,6 +119,12 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -
             }
             continue;
         }
+        if let Some((item, is_first)) = whole_item(&field, fields) {
+            if is_first {
+                writeln!(f, "    {}: {}", escaped(&item), if field.new.is_some() { "added" } else { "removed" })?;
+            }
+            continue;
+        }
         if let Some(line) = sent_files::line(&field) {
             writeln!(f, "    {}", escaped(&line))?;
             continue;
@@ -127,21 +135,14 @@ fn write_fields(f: &mut fmt::Formatter<'_>, fields: &[Field], is_of_pod: bool) -
     Ok(())
 }
 
-/// What files call a field. `command` is the entry point in a pod and the arguments in a Compose file, so those keep the
-/// names of Docker's API if the service may be a pod.
-fn word(field: &Field, may_be_pod: bool) -> String {
-    let name = shown(&field.path);
-    let word = match name.as_str() {
-        "Image" => "image",
-        "Replicas" => "replicas",
-        _ if may_be_pod => &name,
-        "Args" => "command",
-        "Command" => "entrypoint",
-        "User" => "user",
-        "Dir" => "working_dir",
-        _ => &name,
-    };
-    word.to_owned()
+/// The name of the port, secret or config that the field belongs to, if that is added or removed as a whole. Its first
+/// field stands for all.
+fn whole_item(field: &Field, all: &[Field]) -> Option<(String, bool)> {
+    let (name, length, key) = words::item(&field.path)?;
+    let mut own = all.iter().filter(|other| other.path.starts_with(&field.path[..length]));
+    let is_first = own.clone().next()?.path == field.path;
+    own.any(|other| other.path[length..] == [key] && other.old.is_some() != other.new.is_some())
+        .then_some((name, is_first))
 }
 
 fn is_of_pod(step: &Step) -> bool {
@@ -159,6 +160,8 @@ fn sides(field: &Field) -> (String, String) {
     let is_duration = field.path.last().is_some_and(|key| DURATION_KEYS.contains(&key.as_str()));
     let side = |value: Option<&Value>| match (value, value.and_then(Value::as_u64)) {
         (_, Some(nanos)) if is_duration => format_duration(Duration::from_nanos(nanos)),
+        (_, Some(size)) if field.path.last().is_some_and(|key| key == "MemoryBytes") => bytes(size),
+        (_, Some(nanos)) if field.path.last().is_some_and(|key| key == "NanoCPUs") => cpus(nanos.cast_signed()),
         (Some(Value::String(image)), _) if field.path.last().is_some_and(|key| key == "Image") => short_image(image),
         (Some(Value::String(text)), _) if text.contains("->") => format!("\"{text}\""),
         _ => value_shown(value),
@@ -260,11 +263,15 @@ mod tests {
         let line = |path: &str, old: Value, new: Value| {
             let field = Field { path: path.split(' ').map(str::to_owned).collect(), old: Some(old), new: Some(new) };
             let (old, new) = sides(&field);
-            format!("{}: {old} -> {new}", shown(&field.path))
+            format!("{}: {old} -> {new}", word(&field, false))
         };
-        assert_eq!(line("UpdateConfig Delay", 0.into(), 300_000_000_000_u64.into()), "UpdateConfig.Delay: 0s -> 5m");
+        assert_eq!(line("UpdateConfig Delay", 0.into(), 300_000_000_000_u64.into()), "update_config.delay: 0s -> 5m");
         assert_eq!(line("Labels skep.route", "a".into(), "a -> 80".into()), "label skep.route: a -> \"a -> 80\"");
         let source = "TaskTemplate ContainerSpec Mounts /data Source";
         assert_eq!(line(source, "a".into(), "b".into()), "mount /data, Source: a -> b");
+        let limit = "TaskTemplate Resources Limits MemoryBytes";
+        assert_eq!(line(limit, (64 << 20).into(), (1 << 30).into()), "resources.limits.memory: 64 MiB -> 1 GiB");
+        let share = "TaskTemplate Resources Limits NanoCPUs";
+        assert_eq!(line(share, 500_000_000.into(), 2_000_000_000.into()), "resources.limits.cpus: 0.5 -> 2");
     }
 }

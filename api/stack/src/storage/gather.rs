@@ -72,10 +72,10 @@ impl Resolver<'_> {
         }
         let mut request = Arc::unwrap_or_clone(request);
         request.wanted.services.extend(result.services);
-        let Resolved { notes, refusals, warnings, takeover, empty_starts, node_files, .. } = result;
+        let Resolved { notes, refusals, warnings, takeover, empty_starts, node_paths, .. } = result;
         let mut remarks = Remarks { notes, refusals, warnings, takeover, ..Remarks::default() };
         if let Some(surveys) = self.surveys {
-            remarks.losses = super::node_files::compare(node_files, &mut request.wanted, surveys, &*self.state).await;
+            remarks.losses = super::node_paths::compare(node_paths, &mut request.wanted, surveys, &*self.state).await;
         }
         empty_starts.into_iter().for_each(|start| start.add_to(&mut remarks, request.how.force));
         if self.limit.is_some() {

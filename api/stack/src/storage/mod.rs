@@ -27,7 +27,7 @@ mod groups;
 mod home;
 mod implied;
 mod imports;
-mod node_files;
+mod node_paths;
 mod paths;
 mod relative;
 #[cfg(test)]
@@ -73,7 +73,7 @@ pub struct Resolved {
     pub refusals: Vec<Refusal>,
     pub empty_starts: Vec<EmptyStart>,
     pub takeover: Takeover,
-    pub node_files: Vec<node_files::NodeFile>,
+    pub node_paths: Vec<node_paths::NodePath>,
     /// The images for [`Facts::present`], by service.
     pub present_images: BTreeMap<String, String>,
     /// What the result depends on. Without a survey it is provisional.

@@ -10,7 +10,7 @@ use skep_proto::model::service_storage::{RelativeMount, is_spread};
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{Availability, ServiceSpec};
 
-use super::node_files::NodeFile;
+use super::node_paths::NodePath;
 use super::{Project, below, overlap, slug};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Project<'_> {
             }
         }
         self.folders = folders(&trees);
-        self.list_node_files(&uses, &trees);
+        self.list_node_paths(&uses, &trees);
         (0..self.members.len()).for_each(|member| self.rewrite(member, &trees));
     }
 
@@ -220,16 +220,17 @@ impl Project<'_> {
         }
     }
 
-    fn list_node_files(&mut self, uses: &BTreeMap<String, Use>, trees: &Trees) {
+    fn list_node_paths(&mut self, uses: &BTreeMap<String, Use>, trees: &Trees) {
         for (path, one) in uses {
             let found = self.client_path(path);
-            let (Some((root, Place::Folder(source))), Some(digest)) = (find(trees, path), found.digest) else {
+            let (Some((root, Place::Folder(source))), Some(digests)) = (find(trees, path), found.digests.clone())
+            else {
                 continue;
             };
             let source = format!("{source}{}", below(root, path).unwrap_or_default());
             let nodes = if self.is_elsewhere(&source, &found) { self.recorded_nodes(&source, None) } else { [].into() };
             let service = self.members[one.users.first().copied().unwrap_or_default()].spec.annotations.name.clone();
-            self.result.node_files.push(NodeFile { path: path.clone(), digest, service, source, nodes });
+            self.result.node_paths.push(NodePath { path: path.clone(), digests, service, source, nodes });
         }
     }
 

@@ -54,7 +54,7 @@ pub mod volume;
 
 pub use apply::commit::apply_commit;
 pub use connection::{Connection, block_on};
-use tasks::TaskFlags;
+use tasks::{TaskFlags, TasksOf};
 
 #[derive(Debug, Subcommand)]
 pub enum Command {

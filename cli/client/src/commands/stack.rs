@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::apply::{ApplyCommand, ApplyOptions, InputFlags, cluster};
 use super::history::{Subject, failures, load, logs};
 use super::service::print_services;
-use super::{TaskFlags, filter_pairs, filters};
+use super::{TaskFlags, TasksOf, filter_pairs, filters};
 use crate::client::{Client, is_not_found};
 use crate::commands::project::StackName;
 use crate::output::advise;
@@ -203,7 +203,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         }
         Action::Ps { stack, flags } => {
             let services = services_of(client, &stack.get()?, &[]).await?;
-            flags.print(client, "service", services.into_iter().map(|service| service.id).collect()).await?;
+            flags.print(client, TasksOf::Stack, services.into_iter().map(|service| service.id).collect()).await?;
         }
         Action::Services { stack, filter, format, quiet } => {
             print_services(&services_of(client, &stack.get()?, &filter).await?, format.as_deref(), quiet)?;

@@ -36,9 +36,18 @@ pub struct TaskFlags {
     quiet: bool,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TasksOf {
+    Nodes,
+    Services,
+    /// The services of a stack. Their past tasks would hide what runs, so those come last.
+    Stack,
+}
+
 impl TaskFlags {
-    /// Prints the tasks of services or nodes: those whose `key` is one of `ids`.
-    pub async fn print(&self, client: &Client, key: &str, ids: Vec<String>) -> anyhow::Result<()> {
+    /// Prints the tasks of these objects.
+    pub async fn print(&self, client: &Client, of: TasksOf, ids: Vec<String>) -> anyhow::Result<()> {
+        let key = if of == TasksOf::Nodes { "node" } else { "service" };
         let format = self.format.as_deref().map(Format::parse).transpose()?;
         let mut wanted = filter_pairs(&self.filter)?;
         wanted.push((key.to_owned(), ids));
@@ -54,13 +63,13 @@ impl TaskFlags {
             names.extend(services.into_iter().map(|service| (service.id, service.spec.name)));
             names.extend(nodes.into_iter().map(|node| (node.id, node.description.hostname)));
         }
-        table(&tasks, &names, self.no_trunc, format.is_none()).print_as(format.as_ref())
+        table(&tasks, &names, self.no_trunc, format.is_none().then_some(of)).print_as(format.as_ref())
     }
 }
 
-/// The newest task of each slot comes first, older ones follow below, indented if `indented`. `names` are those of
-/// services and nodes by id; an object without one is shown by its id.
-fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, indented: bool) -> Table {
+/// The newest task of each slot comes first, and older ones follow it. `layout` is `None` for a format, which indents
+/// nothing. `names` are those of services and nodes by id; an object without one is shown by its id.
+fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, layout: Option<TasksOf>) -> Table {
     let now = Timestamp::now();
     let named = |id: &String| names.get(id).unwrap_or(id).clone();
     let name_of = |task: &Task| match task.slot {
@@ -69,6 +78,11 @@ fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, indented
     };
     let mut rows: Vec<(String, &Task)> = tasks.iter().map(|task| (name_of(task), task)).collect();
     rows.sort_by(|(a, x), (b, y)| a.cmp(b).then_with(|| y.meta.created_at.cmp(&x.meta.created_at)));
+    if layout == Some(TasksOf::Stack) {
+        rows.sort_by_key(|(_, task)| {
+            (task.desired_state == "shutdown", task.status.state != "running" || task.status.stopped)
+        });
+    }
     let mut table = Table::new(&["ID", "NAME", "IMAGE", "NODE", "DESIRED STATE", "CURRENT STATE", "ERROR", "PORTS"]);
     let mut above = String::new();
     for (name, task) in rows {
@@ -80,7 +94,7 @@ fn table(tasks: &[Task], names: &BTreeMap<String, String>, whole: bool, indented
         };
         table.row([
             short_id(&task.id, whole),
-            if indented && name == above { format!(" \\_ {name}") } else { name.clone() },
+            if layout.is_some() && name == above { format!(" \\_ {name}") } else { name.clone() },
             if whole { image } else { without_digest(image) }.to_owned(),
             named(&task.node_id),
             capitalized(&task.desired_state),
@@ -118,8 +132,20 @@ mod tests {
         let tasks = json!([task("a", "2026-01-01T00:00:00Z"), task("b", "2026-01-02T00:00:00Z")]);
         let tasks: Vec<Task> = serde_json::from_value(tasks).unwrap();
         let names = BTreeMap::from([("s".to_owned(), "web".to_owned())]);
-        let rendered = table(&tasks, &names, true, true).render();
+        let rendered = table(&tasks, &names, true, Some(TasksOf::Services)).render();
         let rows: Vec<Vec<&str>> = rendered.lines().skip(1).map(|row| row.split_whitespace().collect()).collect();
         assert_eq!(rows, [vec!["b", "web.1"], vec!["a", "\\_", "web.1"]]);
+    }
+
+    #[test]
+    fn a_stack_shows_what_runs_then_what_should_run_then_the_past() {
+        let task = |id: &str, desired: &str, state: &str| json!({"ID": id, "ServiceID": id, "Slot": 1, "DesiredState": desired, "Status": {"State": state}});
+        let tasks = [task("a", "shutdown", "failed"), task("b", "running", "pending"), task("c", "running", "running")];
+        let tasks: Vec<Task> = serde_json::from_value(json!(tasks)).unwrap();
+        let order = |layout| {
+            let rendered = table(&tasks, &BTreeMap::new(), true, layout).render();
+            String::from_iter(rendered.lines().skip(1).map(|row| &row[..1]))
+        };
+        assert_eq!([order(Some(TasksOf::Stack)), order(None)], ["cba", "abc"]);
     }
 }

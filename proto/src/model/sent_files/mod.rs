@@ -22,6 +22,10 @@ pub const MAX_BYTES: u64 = 4 << 30;
 pub const MAX_LISTING_BYTES: usize = 64 << 20;
 /// The file or folder in a volume that containers mount, or mount a part of.
 pub const CONTENT: &str = "content";
+/// In the project directory, with the patterns of what is not sent.
+pub const IGNORE_FILE: &str = ".skepignore";
+/// Is never sent: it differs between two checkouts of the same files, and changes with every fetch.
+pub const GIT: &[u8] = b".git";
 /// No registry has a name in this domain (RFC 6761, section 6.4).
 const REPOSITORIES: &str = "skep.invalid/files/";
 /// Names in a [`Sample`].

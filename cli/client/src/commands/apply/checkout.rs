@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use skep_manifest::Stack;
 use skep_plan::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
-use skep_proto::digest::Digest;
-use skep_proto::model::survey::MAX_COMPARED_BYTES;
 
+use super::files::digests;
 use crate::client::{Client, Endpoint};
 
 /// A read-only folder of a node with more than this stays there, with its services: it is a library, not configuration.
@@ -31,10 +30,7 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => PathKind::Directory,
             Err(_) => PathKind::Missing,
         };
-        let is_small =
-            std::fs::metadata(&path.absolute).is_ok_and(|found| found.is_file() && found.len() <= MAX_COMPARED_BYTES);
-        path.digest =
-            is_small.then(|| std::fs::read(&path.absolute).ok()).flatten().map(|content| Digest::of(&content));
+        path.digests = digests::of(Path::new(&path.absolute));
         path.is_large = checkout.identity.is_some() && is_large(Path::new(&path.absolute));
     }
     imports.iter().try_for_each(|given| add_import(checkout, given).with_context(|| format!("--import {given}")))

@@ -173,6 +173,7 @@ fn check_mounts(stack: &mut Stack) -> anyhow::Result<()> {
         if is_dangling || !absolute.canonicalize().as_deref().unwrap_or(absolute).starts_with(&repository) {
             bail!("the mounted path {written} leads out of the repository; nothing was changed");
         }
+        path.digests = super::files::digests::of_commit(absolute);
     }
     Ok(())
 }

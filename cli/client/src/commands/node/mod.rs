@@ -142,7 +142,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             for node in &nodes {
                 ids.push(get(client, node).await?.id);
             }
-            flags.print(client, "node", ids).await?;
+            flags.print(client, super::TasksOf::Nodes, ids).await?;
         }
         Action::Promote { nodes } => set_roles(client, &nodes, "manager").await?,
         Action::Demote { nodes } => set_roles(client, &nodes, "worker").await?,

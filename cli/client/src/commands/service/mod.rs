@@ -212,7 +212,7 @@ pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<Exi
             for service in &services {
                 ids.push(get(client, service).await?.id);
             }
-            flags.print(client, "service", ids).await?;
+            flags.print(client, super::TasksOf::Services, ids).await?;
         }
         Action::Inspect { format, pretty, services } => inspect(client, format.as_deref(), pretty, &services).await?,
         Action::Logs(flags) => logs::run(flags, client).await?,

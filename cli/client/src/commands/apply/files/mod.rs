@@ -1,6 +1,7 @@
 //! The client's side of files that travel with an apply: it lists and uploads the paths that the manager asks for.
 
 mod cache;
+pub(super) mod digests;
 mod scan;
 #[cfg(test)]
 mod tests;

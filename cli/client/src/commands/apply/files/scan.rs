@@ -13,15 +13,12 @@ use anyhow::{Context, anyhow, ensure};
 use skep_proto::digest::{Digest, DigestReader};
 use skep_proto::glob::Ignore;
 use skep_proto::model::sent_files::{
-    Content, Entry, Listing, MAX_BYTES, MAX_ENTRIES, MAX_LISTING_BYTES, Tracking, is_within, join,
+    Content, Entry, GIT, IGNORE_FILE, Listing, MAX_BYTES, MAX_ENTRIES, MAX_LISTING_BYTES, Tracking, is_within, join,
 };
 use skep_proto::quantity::{bytes, count, number};
 
 use super::cache::{Cache, Stamp};
 
-const IGNORE_FILE: &str = ".skepignore";
-/// Differs between two checkouts of the same files, and changes with every fetch.
-const GIT: &[u8] = b".git";
 /// Bytes of an entry in a listing, without its path and the target of a link.
 const ENTRY_BYTES: usize = 64;
 

@@ -20,6 +20,12 @@ pub fn mark(listing: &mut Listing, root: &Path) {
     }
 }
 
+/// The files in the folder `root` that git tracks; `None` outside a repository.
+pub fn tracked(root: &Path) -> Option<Vec<Vec<u8>>> {
+    let lines = git(root, &["ls-files", "-z", "-t", "--cached"], ".".as_ref())?;
+    Some(parse(&lines).map(|(path, _)| path.to_vec()).collect())
+}
+
 /// Whether each of these files in the folder `root` was deleted by a commit, or is tracked and missing.
 pub fn were_deleted(root: &Path, files: &[String]) -> bool {
     let deleted = ["--name-only", "-z", "--no-renames", "--diff-filter=D", "--relative"];

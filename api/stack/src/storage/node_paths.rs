@@ -1,0 +1,88 @@
+//! Relative paths that have been a node's own since the first apply, which ran there. An edit elsewhere is not sent to
+//! them.
+
+use std::collections::BTreeSet;
+
+use skep_backend::state::ClusterState;
+use skep_operations::Surveys;
+use skep_plan::checkout::Digests;
+use skep_plan::{Loss, Wanted};
+use skep_proto::command_line::quote;
+use skep_proto::digest::Digest;
+use skep_proto::model::NodeId;
+use skep_proto::model::survey::{Survey, SurveyQuery};
+
+use crate::revisions::History;
+
+#[derive(Debug, Clone)]
+pub struct NodePath {
+    /// As the Compose file has it.
+    pub path: String,
+    /// Of the client's files.
+    pub digests: Digests,
+    /// A service that mounts it.
+    pub service: String,
+    /// The path on its nodes; without nodes if that is the client's.
+    pub source: String,
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// A file by the rest of its path, and its content; `None` if it was deleted.
+type Edit = (String, Option<Digest>);
+
+/// Records the client's files for the next revision. Returns a loss for each path that was edited since the last one,
+/// and whose node lacks the edit. That a container has written the node's files is no reason.
+pub async fn compare(
+    paths: Vec<NodePath>,
+    wanted: &mut Wanted,
+    surveys: &dyn Surveys,
+    state: &dyn ClusterState,
+) -> Vec<Loss> {
+    if paths.is_empty() {
+        return Vec::new();
+    }
+    let last = History::of(state, &wanted.name).ok().and_then(|mut history| history.revisions.pop());
+    let known = &mut wanted.directives.node_paths;
+    *known = last.map(|last| last.wanted.directives.node_paths).unwrap_or_default();
+    let mut losses = Vec::new();
+    for own in paths {
+        let Some(earlier) = known.insert(own.path.clone(), own.digests.clone()) else { continue };
+        let edits = Vec::from_iter(own.digests.edits(&earlier).map(|(name, digest)| (name.clone(), digest)));
+        if edits.is_empty() {
+            continue;
+        }
+        let files = BTreeSet::from_iter(edits.iter().map(|(name, _)| format!("{}{name}", own.source)));
+        let query = SurveyQuery { paths: files.clone(), digests: files, ..SurveyQuery::default() };
+        let found = surveys.survey(own.nodes.iter().copied().collect(), &query).await;
+        losses.extend(found.iter().find_map(|(node, survey)| {
+            let lacking = Vec::from_iter(edits.iter().filter(|edit| lacks(survey, &own.source, edit)));
+            loss(&own, &lacking, &state.node(*node)?.description.hostname)
+        }));
+    }
+    losses
+}
+
+/// A node of release 0.5.0 reports no digests, so only a missing or a remaining file shows there.
+fn lacks(survey: &Survey, source: &str, (name, digest): &Edit) -> bool {
+    let file = format!("{source}{name}");
+    survey.paths.contains_key(&file) != digest.is_some()
+        || survey.digests.get(&file).is_some_and(|its| Some(*its) != *digest)
+}
+
+fn loss(own: &NodePath, edits: &[&Edit], node: &str) -> Option<Loss> {
+    let (NodePath { path, service, source, .. }, (name, digest)) = (own, edits.first()?);
+    let file = format!("{path}{name}");
+    let (what, way_out) = match (edits.len(), digest) {
+        (1, Some(_)) => {
+            (format!("your edit of {file}"), format!("copy it with `skep stack files put {0} {0}`", quote(&file)))
+        }
+        (1, None) => (format!("your deletion of {file}"), "delete it there".to_owned()),
+        (count, _) => (format!("your changes of {file} and {} more", count - 1), "make them there".to_owned()),
+    };
+    let text = format!(
+        "{what} would not arrive, because {path} is {source} on {node}: {way_out}, or have applies send it with \
+         `--import {}`",
+        quote(path)
+    );
+    Some(Loss { name: path.clone(), text, about: service.clone() })
+}

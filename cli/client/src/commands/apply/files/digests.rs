@@ -1,0 +1,92 @@
+//! Digests of the files in a mounted path that people edit, as opposed to the data of a local `docker compose up`.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use skep_plan::checkout::Digests;
+use skep_proto::digest::Digest;
+use skep_proto::model::survey::MAX_COMPARED_BYTES;
+
+/// Each apply reads these files, and each revision stores their digests.
+const MAX_TRACKED: usize = 2000;
+const MAX_BYTES: u64 = 16 << 20;
+/// Outside a repository, a folder with more entries is taken for data.
+const MAX_UNTRACKED: usize = 100;
+
+/// In a repository those are the tracked files, and elsewhere all files of a small folder.
+pub fn of(root: &Path) -> Option<Digests> {
+    if root.is_file() {
+        return read(root, vec![root.canonicalize().ok()?], false);
+    }
+    match super::tracking::tracked(root) {
+        Some(names) if names.len() > MAX_TRACKED => None,
+        Some(names) => read(root, names.iter().map(|name| root.join(OsStr::from_bytes(name))).collect(), true),
+        None => read(root, walk(root, MAX_UNTRACKED)?, false),
+    }
+}
+
+/// For a checkout that has only what git tracks.
+pub fn of_commit(root: &Path) -> Option<Digests> {
+    if root.is_dir() { read(root, walk(root, MAX_TRACKED)?, true) } else { of(root) }
+}
+
+fn walk(root: &Path, limit: usize) -> Option<Vec<PathBuf>> {
+    let (mut found, mut folders) = (Vec::new(), vec![root.to_owned()]);
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).ok()?.flatten().filter(|entry| entry.file_name() != ".git") {
+            if found.len() == limit {
+                return None;
+            }
+            folders.extend(entry.file_type().ok()?.is_dir().then(|| entry.path()));
+            found.push(entry.path());
+        }
+    }
+    Some(found)
+}
+
+/// Leaves out links, large files, and files that this user cannot read.
+fn read(root: &Path, paths: Vec<PathBuf>, are_tracked: bool) -> Option<Digests> {
+    let (mut digests, mut bytes) = (Digests { are_tracked, ..Digests::default() }, 0);
+    for path in paths {
+        if !fs::symlink_metadata(&path).is_ok_and(|found| found.is_file() && found.len() <= MAX_COMPARED_BYTES) {
+            continue;
+        }
+        let Ok(content) = fs::read(&path) else { continue };
+        bytes += content.len() as u64;
+        if bytes > MAX_BYTES {
+            return None;
+        }
+        let name = if root.is_dir() { format!("/{}", path.strip_prefix(root).ok()?.display()) } else { String::new() };
+        digests.files.insert(name, Digest::of(&content));
+    }
+    Some(digests)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn in_a_repository_only_tracked_files_count_and_elsewhere_only_small_folders() {
+        let folder = tempfile::tempdir().unwrap();
+        let (root, write) = (folder.path(), |name: &str| fs::write(folder.path().join(name), name).unwrap());
+        let names = |path: &Path| of(path).map(|found| (Vec::from_iter(found.files.into_keys()), found.are_tracked));
+        fs::create_dir(root.join("sites")).unwrap();
+        ["a.conf", "sites/b.conf"].into_iter().for_each(write);
+        std::os::unix::fs::symlink("/etc/passwd", root.join("link")).unwrap();
+        assert_eq!(names(root), Some((vec!["/a.conf".into(), "/sites/b.conf".into()], false)));
+        assert_eq!(names(&root.join("a.conf")), Some((vec![String::new()], false)));
+        assert_eq!(names(&root.join("missing")), None);
+
+        (0..MAX_UNTRACKED).for_each(|number| write(&format!("table-{number}")));
+        assert_eq!(names(root), None);
+        for arguments in [&["init", "-q"][..], &["add", "sites"]] {
+            assert!(Command::new("git").args(arguments).current_dir(root).status().unwrap().success());
+        }
+        assert_eq!(names(root), Some((vec!["/sites/b.conf".into()], true)));
+    }
+}
