@@ -201,8 +201,8 @@ fn unneeded_files(request: &Request, history: &History, observed: Observed) -> V
 
 /// Whether the service will listen on the same ports as now. Its tasks may be replaced for a port of their node alone.
 fn keeps_program(step: &Step, service: &str) -> bool {
-    let Step::ChangeService { name, fields, replaces_tasks, .. } = step else { return false };
-    name == service && !(*replaces_tasks && fields.iter().any(skep_plan::Field::is_of_task))
+    let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
+    name == service && !(*replaces_tasks && difference.is_of_task())
 }
 
 /// The services to wait for. `same` is the last revision, if the files are as they were then.

@@ -19,13 +19,12 @@ const IMAGES: [(&[&str], &[&str], &str); 4] = [
 pub fn warnings(plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
     for step in &plan.steps {
-        let Step::ChangeService { name, spec, fields, .. } = step else { continue };
+        let Step::ChangeService { name, spec, difference, .. } = step else { continue };
         if !spec.task.holds_data() {
             continue;
         }
         let Some((_, passwords, command)) = known(spec) else { continue };
-        let changed = fields.iter().filter(|field| field.old.is_some() && field.new.is_some());
-        for variable in changed.filter_map(|field| field.variable()).filter(|name| passwords.contains(name)) {
+        for variable in passwords.iter().filter(|name| difference.changes_variable(name)) {
             warnings.push(format!(
                 "{name} reads {variable} only when its storage is empty, so the old password stays in force: change it \
                  with `{command}` too"

@@ -42,6 +42,7 @@ mod testing;
 mod tests;
 mod transactions;
 mod unattended;
+mod unsettled;
 #[cfg(test)]
 mod variable_tests;
 mod writers;

@@ -61,6 +61,9 @@ pub fn observe(
             observed.foreign.insert(name.clone(), labels.get(STACK_LABEL).cloned().unwrap_or_default());
         }
     }
+    if let Some(last) = &observed.last {
+        observed.unsettled = crate::unsettled::specs(last, &observed.services);
+    }
     let used = state.volumes().into_iter();
     for record in used.filter(|record| record.users.iter().any(|user| observed.services.contains_key(&user.service))) {
         let (name, node) = (record.name().to_owned(), record.owner);

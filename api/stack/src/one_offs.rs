@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use skep_backend::state::ClusterState;
 use skep_plan::directives::LifeCycle;
-use skep_plan::{Field, Fields, Observed, Plan, Step, Wanted};
+use skep_plan::{Difference, Observed, Plan, Step, Wanted};
 use skep_proto::model::dependency::Condition;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState};
@@ -43,15 +43,14 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
             () => continue,
         };
         if !is_written(plan, name) {
-            let (mut spec, count) = (seen.spec.clone(), service.spec.task.force_update);
-            spec.task.force_update = count + 1;
-            let fields = vec![Field::forced_update(count, count + 1)];
+            let (mut spec, mut difference) = (seen.spec.clone(), Box::new(Difference::none(&seen.spec)));
+            difference.force(&mut spec, service.spec.task.force_update);
             again.push(Step::ChangeService {
                 name: name.clone(),
                 id: seen.id.clone(),
                 version: seen.version,
                 spec,
-                fields,
+                difference,
                 replaces_tasks: true,
             });
             plan.notes.push(format!("service {name}: {why}"));
@@ -157,20 +156,19 @@ pub fn gets_tasks(name: &str, plan: &Plan, completed: &BTreeSet<String>, state: 
     else {
         return true;
     };
-    let keeps_task = |fields: &[Field]| fields.iter().all(|field| !field.is_of_task());
     let is_job = service.spec.mode.is_job();
     plan.steps.iter().any(|step| {
-        matches!(step, Step::ChangeService { name: own, fields, .. } if own == name && (is_job || !keeps_task(fields)))
+        matches!(step, Step::ChangeService { name: own, difference, .. } if own == name && (is_job || difference.is_of_task()))
     })
 }
 
-fn without_resolved(spec: &ServiceSpec) -> Fields {
+fn without_resolved(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = ServiceSpec { storage: None, ..spec.clone() };
     for container in &mut spec.task.containers {
         container.image = skep_proto::reference::without_digest(&container.image).to_owned();
     }
     spec.rename_files(|kind, _| (kind == FileKind::Secret).then(|| "secret".to_owned()));
-    Fields::of(&spec)
+    spec.canonical()
 }
 
 #[cfg(test)]

@@ -20,15 +20,16 @@ use skep_docker_json::as_json::AsJson;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::{STACK_LABEL, origin_key};
 use skep_plan::directives::LifeCycle;
-use skep_plan::{Fields, Wanted, blend};
+use skep_plan::Wanted;
 use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
-use skep_proto::model::Config;
+use skep_proto::model::{Config, ServiceSpec};
 use skep_proto::model::stack::release::{Cause, Release, State};
 
 use crate::StackError;
 use crate::messages::{Base64, FileContent};
 use crate::observe::is_of;
 use crate::release::StoredRelease;
+use crate::unsettled::{self, blend};
 
 /// Older revisions are deleted.
 const MAX_REVISIONS: usize = 10;
@@ -95,7 +96,7 @@ impl Revision {
     }
 
     /// Its specs, and the services with Compose's life cycle, which the specs do not show.
-    fn essence(&self) -> (BTreeMap<&String, Fields>, Vec<&String>) {
+    fn essence(&self) -> (BTreeMap<&String, ServiceSpec>, Vec<&String>) {
         let of_compose = self.wanted.directives.life_cycles.iter().filter(|(_, own)| **own != LifeCycle::Swarm);
         (canonical_services(&self.wanted), of_compose.map(|(name, _)| name).collect())
     }
@@ -174,16 +175,15 @@ impl History {
                 wanted.unsettled.entry(name.clone()).or_default().insert(Vec::new());
                 continue;
             };
-            let (spec, key) = (&before.wanted.services[name], origin_key("service", name));
+            let spec = &before.wanted.services[name];
             let undone = wanted.services.insert(name.clone(), spec.clone());
             if undone.is_none() {
-                wanted.origins.extend(before.wanted.origins.get(&key).map(|files| (key, files.clone())));
+                wanted.origins.extend(before.wanted.origin("service", name));
             }
             // The service may have kept the spec of another failed release, and returned to that.
             let others = earlier.filter(|one| one.number > before.number || before.failed);
             for other in others.map(|one| &one.wanted.services[name]).chain(&undone) {
-                let fields = Fields::of(other).diff(&Fields::of(spec));
-                wanted.unsettled.entry(name.clone()).or_default().extend(fields.into_iter().map(|field| field.path));
+                wanted.unsettled.entry(name.clone()).or_default().extend(unsettled::paths(other, spec));
             }
         }
         Some(wanted)
@@ -351,8 +351,8 @@ fn as_text(value: &Value) -> Value {
     }
 }
 
-fn canonical_services(wanted: &Wanted) -> BTreeMap<&String, Fields> {
-    wanted.services.iter().map(|(name, spec)| (name, Fields::of(spec))).collect()
+fn canonical_services(wanted: &Wanted) -> BTreeMap<&String, ServiceSpec> {
+    wanted.services.iter().map(|(name, spec)| (name, spec.canonical())).collect()
 }
 
 #[cfg(test)]

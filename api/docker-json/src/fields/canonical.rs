@@ -6,6 +6,7 @@
 
 use serde_json::{Map, Value, json};
 use skep_proto::labels::REBALANCE_LABEL;
+use skep_proto::model::canonical::canonical_constraint;
 use skep_proto::reference::full_image;
 
 use crate::requests::each_reference;
@@ -22,7 +23,7 @@ const KEYED: [(&str, &str); 6] = [
 /// Lists without a meaningful order.
 const SETS: [&str; 5] = ["Aliases", "CapabilityAdd", "CapabilityDrop", "Groups", "Constraints"];
 /// Fields whose zero or empty value differs from the default, such as zero replicas.
-const MEANINGFUL: [&str; 6] = ["Replicas", "MaxConcurrent", "TotalCompletions", "Parallelism", "Global", "GlobalJob"];
+const MEANINGFUL: [&str; 8] = ["Replicas", "MaxConcurrent", "TotalCompletions", "Parallelism", "Global", "GlobalJob", "StopGracePeriod", "MemorySwappiness"];
 /// skep's extension for pods is in the model's format, in which only nulls can be omitted.
 const POD: &str = "Pod";
 
@@ -117,7 +118,7 @@ fn keyed(name: &str, value: &Value) -> Option<Value> {
             }
             let mut items: Vec<Value> = list.iter().map(|item| keyed("", item).unwrap_or(Value::Null)).collect();
             if name == "Constraints" {
-                items.iter_mut().for_each(|item| *item = json!(constraint(item.as_str().unwrap_or_default())));
+                items.iter_mut().for_each(|item| *item = json!(canonical_constraint(item.as_str().unwrap_or_default())));
             }
             if SETS.contains(&name) {
                 items.sort_by_key(Value::to_string);
@@ -181,15 +182,6 @@ fn key_of(item: &Value, key: &str) -> String {
         }
         _ => String::new(),
     }
-}
-
-/// Normalizes the spaces in a constraint.
-fn constraint(text: &str) -> String {
-    let compared = ["==", "!="].iter().find_map(|sign| Some((text.split_once(sign)?, sign)));
-    compared.map_or_else(
-        || text.trim().to_owned(),
-        |((left, right), sign)| format!("{}{sign}{}", left.trim(), right.trim()),
-    )
 }
 
 /// Converts a canonical spec back to the API's format.

@@ -1,10 +1,11 @@
-//! A service's spec field by field, under the names of Docker's API: what plans compare, merge and show.
+//! A service's spec field by field, under the names of Docker's API: what plans show.
 
 mod canonical;
 mod diff;
-mod meaning;
 pub mod passwords;
 pub mod sent_files;
+#[cfg(test)]
+mod tests;
 
 use serde_json::{Map, Value, json};
 use skep_proto::model::ServiceSpec;
@@ -13,6 +14,15 @@ pub use self::canonical::{canonical, plain};
 use self::diff::set;
 pub use self::diff::{Field, at, diff, shown, value_shown};
 use crate::requests::{read_service_spec, service_spec};
+
+/// The changes that lead from `old` to `new`, sorted by path, and then a forced update.
+pub fn between(old: &ServiceSpec, new: &ServiceSpec) -> Vec<Field> {
+    let [before, after] = [old, new].map(|spec| Some(spec.task.force_update.into()));
+    let forced = Field { path: ["TaskTemplate", "ForceUpdate"].map(str::to_owned).into(), old: before, new: after };
+    let mut fields = Fields::of(old).diff(&Fields::of(new));
+    fields.extend((forced.old != forced.new).then_some(forced));
+    fields
+}
 
 /// Equal for specs that differ only in how they write defaults, and in the order of what has none.
 #[derive(Debug, Clone, PartialEq)]
@@ -28,20 +38,9 @@ impl Fields {
         diff(&self.0, &new.0)
     }
 
-    /// Whether it has the field's new value.
-    pub fn has(&self, field: &Field) -> bool {
-        at(&self.0, &field.path) == field.new.as_ref()
-    }
-
     #[must_use]
     pub fn with(mut self, changes: &[Field]) -> Self {
         changes.iter().for_each(|field| set(&mut self.0, &field.path, field.new.as_ref()));
-        self
-    }
-
-    #[must_use]
-    pub fn without(mut self, changes: &[Field]) -> Self {
-        changes.iter().for_each(|field| set(&mut self.0, &field.path, field.old.as_ref()));
         self
     }
 

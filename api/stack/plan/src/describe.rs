@@ -1,5 +1,7 @@
 //! Describes a new service: image, tasks, ports, mounts, and the nodes on which it can run.
 
+pub mod namespaces;
+
 use std::sync::Arc;
 
 use skep_docker_json::fields::{Field, Fields, passwords};

@@ -9,7 +9,7 @@ use skep_proto::model::stack::policy::Policy;
 
 use super::checkout::Digests;
 use super::variables::VariableUse;
-use super::{Field, Observed, Plan, Step, Wanted};
+use super::{Difference, Observed, Plan, Step, Wanted};
 
 /// Services have their names in the cluster. An earlier manager ignores all of this.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -117,15 +117,14 @@ impl Plan {
                     id,
                     version,
                     spec,
-                    fields: Vec::new(),
+                    difference: Box::new(Difference::none(&seen.spec)),
                     replaces_tasks: true,
                 });
                 self.steps.len() - 1
             });
-            if let Step::ChangeService { spec, fields, replaces_tasks, .. } = &mut self.steps[at] {
+            if let Step::ChangeService { spec, difference, replaces_tasks, .. } = &mut self.steps[at] {
                 *replaces_tasks = true;
-                spec.task.force_update = seen.spec.task.force_update.wrapping_add(1);
-                fields.push(Field::forced_update(seen.spec.task.force_update, spec.task.force_update));
+                difference.force(spec, seen.spec.task.force_update);
             }
             self.notes.push(format!("service {name} was stopped or has failed: it is started again"));
         }

@@ -9,6 +9,7 @@
 
 pub mod checkout;
 mod describe;
+mod difference;
 pub mod directives;
 mod followers;
 mod images;
@@ -30,11 +31,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use describe::listed;
-pub use memory::{blend, remembered};
+pub use difference::Difference;
+pub use memory::remembered;
 pub use observed::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
 pub use owner::{Ownership, covers, origin_key, ownership};
-pub use skep_docker_json::fields::{Field, Fields};
-pub use text::{Change, Report};
+pub use text::{Change, Drift, Report};
 pub use wanted::{FileWanted, Wanted};
 
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL, STACK_LABEL};
@@ -81,8 +82,8 @@ pub enum Step {
     SetNamespace {
         name: String,
         pods: Option<Box<AppliedPods>>,
-        is_new: bool,
-        fields: Vec<Field>,
+        /// `None` if the stack has added nothing to it so far.
+        present: Option<Box<AppliedPods>>,
     },
     MakeService {
         name: String,
@@ -96,8 +97,7 @@ pub enum Step {
         /// The version that the plan is based on.
         version: u64,
         spec: ServiceSpec,
-        /// The changed fields.
-        fields: Vec<Field>,
+        difference: Box<Difference>,
         replaces_tasks: bool,
     },
     RemoveService {
@@ -114,14 +114,6 @@ pub enum Step {
         name: String,
         id: String,
     },
-}
-
-/// A change that was made outside of the files.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Drift {
-    pub service: String,
-    /// `old` is the cluster's value, `new` that of the files.
-    pub fields: Vec<Field>,
 }
 
 /// Why the plan cannot be executed.
@@ -157,8 +149,8 @@ pub struct Plan {
     pub stack: String,
     /// In order of execution.
     pub steps: Vec<Step>,
-    /// Changes outside of the files, which are kept.
-    pub drift: Vec<Drift>,
+    /// Changes outside of the files, which are kept. Each has the files' values as its new spec.
+    pub drift: Vec<Difference>,
     /// Information for the user.
     pub notes: Vec<String>,
     pub losses: Vec<Loss>,
@@ -189,16 +181,9 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     for (name, (before, now)) in &wanted.followers {
         let last = observed.last.as_ref().and_then(|last| last.services.get(name));
         if let (Some(last), Some(seen)) = (last, observed.services.get(name)) {
-            match followers::changed(last, before, now, &wanted.files) {
-                Ok(spec) => {
-                    let spec = with_names(&spec, &plan.names);
-                    plan.change(&spec, seen, wanted, observed, how);
-                    plan.followed.insert(name.clone(), spec);
-                }
-                Err(why) => {
-                    plan.refusals.push(Refusal { about: name.clone(), message: format!("the service {name}: {why}") })
-                }
-            }
+            let spec = with_names(&followers::changed(last, before, now, &wanted.files), &plan.names);
+            plan.change(&spec, seen, wanted, observed, how);
+            plan.followed.insert(name.clone(), spec);
         }
     }
     plan.change_life_cycles(wanted, observed);

@@ -9,7 +9,7 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::task::RestartCondition;
 
 use super::directives::LifeCycle;
-use super::{Field, Fields, Observed, Plan, Step, Wanted, listed};
+use super::{Difference, Observed, Plan, Step, Wanted, listed};
 
 /// The spec of the files `of`, as it is compared with the cluster's.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
@@ -85,23 +85,23 @@ impl Plan {
     /// Gives services whose tasks are replaced anyway the life cycle and the default policy of their files.
     pub(super) fn change_life_cycles(&mut self, wanted: &Wanted, observed: &Observed) {
         for step in &mut self.steps {
-            let Step::ChangeService { name, spec, fields, replaces_tasks: true, .. } = step else { continue };
+            let Step::ChangeService { name, spec, difference, replaces_tasks: true, .. } = step else { continue };
             let Some((of_files, seen)) = wanted.services.get(name).zip(observed.services.get(name)) else { continue };
             let is_drift =
-                |drift: &super::Drift| drift.service == *name && drift.fields.iter().any(Field::is_of_restart_policy);
+                |Difference { old, new }: &Difference| old.annotations.name == *name && old.task.restart != new.task.restart;
             if self.drift.iter().any(is_drift) {
                 continue;
             }
             let has_left_swarm = observed.last.as_ref().is_some_and(|last| asks_for_swarm(name, last));
             let may_change = spec.task.restarts_in_place || wanted.is_rollback || has_left_swarm;
             let is_asked = (means_compose(name, wanted) && may_change) || of_files.task.restarts_in_place;
-            let before = Fields::of(spec);
+            let before = spec.canonical();
             let was_in_place = std::mem::take(&mut spec.task.restarts_in_place);
             if was_in_place {
                 spec.task.restart.clone_from(&of_files.task.restart);
             }
             set(spec, is_asked && (was_in_place || observed.can_restart_in_place), wanted);
-            fields.extend(before.diff(&Fields::of(spec)));
+            difference.new.adopt(&before, &spec.canonical());
             if spec.task.restarts_in_place && !seen.spec.task.restarts_in_place {
                 self.notes.push(format!(
                     "service {name} gets Compose's life cycle: a stop lasts, and a failed health check does not restart it"

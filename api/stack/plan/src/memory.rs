@@ -1,9 +1,9 @@
-//! What the next plan knows of an apply: after its end, and while it is incomplete.
+//! What the next plan knows of an apply.
 
 use std::collections::BTreeMap;
 
 use super::directives::LifeCycle;
-use super::{Fields, Observed, Plan, Step, Wanted, origin_key};
+use super::{Observed, Plan, Step, Wanted, origin_key};
 
 /// The content of the next revision: the given files, and the remaining objects of earlier files.
 pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
@@ -32,7 +32,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
                 continue;
             }
             whole.services.insert(name.clone(), plan.followed.get(name).unwrap_or(spec).clone());
-            whole.origins.extend(origin("service", name, last));
+            whole.origins.extend(last.origin("service", name));
             whole.directives.default_restart.extend(last.directives.default_restart.get(name).cloned());
             whole.directives.life_cycles.extend(last.directives.life_cycles.get(name).map(|own| (name.clone(), *own)));
             whole.directives.builds.extend(last.directives.builds.get(name).map(|built| (name.clone(), built.clone())));
@@ -44,7 +44,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
         for (name, spec) in last.networks.iter().filter(|(name, _)| observed.networks.contains_key(*name)) {
             if !whole.networks.contains_key(name) && !is_removed("network", name) {
                 whole.networks.insert(name.clone(), spec.clone());
-                whole.origins.extend(origin("network", name, last));
+                whole.origins.extend(last.origin("network", name));
             }
         }
     }
@@ -53,30 +53,10 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     whole
 }
 
-/// Makes `whole` stand for a stack of which any part may still be as in `before`, because its apply is incomplete. It
-/// gets the objects that only `before` has, and the fields in which they differ become unsettled.
-pub fn blend(whole: &mut Wanted, before: &Wanted) {
-    for (name, spec) in &before.services {
-        let mut paths = before.unsettled.get(name).cloned().unwrap_or_default();
-        if let Some(own) = whole.services.get(name) {
-            paths.extend(Fields::of(spec).diff(&Fields::of(own)).into_iter().map(|field| field.path));
-        } else {
-            whole.services.insert(name.clone(), spec.clone());
-            whole.origins.extend(origin("service", name, before));
-        }
-        if !paths.is_empty() {
-            whole.unsettled.entry(name.clone()).or_default().extend(paths);
-        }
+impl Wanted {
+    /// Its entry in [`Self::origins`] for a `service` or `network`.
+    pub fn origin(&self, kind: &str, name: &str) -> Option<(String, Vec<String>)> {
+        let key = origin_key(kind, name);
+        self.origins.get(&key).map(|files| (key, files.clone()))
     }
-    for (name, spec) in &before.networks {
-        if !whole.networks.contains_key(name) {
-            whole.networks.insert(name.clone(), spec.clone());
-            whole.origins.extend(origin("network", name, before));
-        }
-    }
-}
-
-fn origin(kind: &str, name: &str, of: &Wanted) -> Option<(String, Vec<String>)> {
-    let key = origin_key(kind, name);
-    of.origins.get(&key).map(|files| (key, files.clone()))
 }

@@ -3,20 +3,19 @@
 use std::mem::discriminant;
 
 use skep_proto::model::ServiceSpec;
-use skep_proto::model::kube::namespace::POD_NETWORK;
+use skep_proto::model::container::Mount;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 
 use super::life_cycle::with_life_cycle;
-use super::{Drift, Field, Fields, How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl};
+use super::{Difference, How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_kubectl};
 
-/// The fields in which a service differs from its files.
-#[derive(Default)]
-struct Differences {
-    changes: Vec<Field>,
-    /// Changed by hand, and kept.
-    drift: Vec<Field>,
-    /// They wait for a change that replaces the tasks anyway.
-    minor: Vec<Field>,
+/// All specs are canonical.
+struct Merge {
+    seen: ServiceSpec,
+    wanted: ServiceSpec,
+    /// What the files wanted before. A field that they all have as the files do was changed by hand, and is kept. With
+    /// none, nothing is kept.
+    bases: Vec<ServiceSpec>,
     /// The files name platforms, or did. Otherwise they came with the image.
     names_platforms: bool,
 }
@@ -37,118 +36,123 @@ impl Plan {
                 "the service {name} has another mode in the cluster, and the mode cannot change: `skep service rm {name}` first"
             ));
         }
-        let found = Differences::of(wanted, &seen.spec, files, observed, how);
-        if !found.drift.is_empty() {
-            self.drift.push(Drift { service: name.clone(), fields: found.drift.clone() });
+        let merge = Merge::of(wanted, &seen.spec, observed, how);
+        let urgent = if how.force { merge.wanted.clone() } else { merge.without_minor(wanted, files, observed) };
+        let mut difference = Difference { old: merge.seen.clone(), new: merge.towards(&urgent) };
+        if difference.new != urgent {
+            self.drift.push(Difference { old: difference.new.clone(), new: urgent.clone() });
         }
-        if found.changes.is_empty() {
+        if difference.is_empty() {
             return;
         }
         if let Some(message) = of_kubectl(name, &seen.spec) {
             return refuse(message);
         }
-        let replaces_tasks = observed.replaces_tasks(&seen.spec, &found.changes);
-        match found.merged(wanted, &seen.spec, replaces_tasks) {
-            Ok((spec, fields)) => {
-                let (id, version) = (seen.id.clone(), seen.version);
-                self.steps.push(Step::ChangeService { name: name.clone(), id, version, spec, fields, replaces_tasks });
-            }
-            Err(why) => {
-                refuse(format!("the service {name} cannot keep its manual changes ({why}); --force undoes them"))
-            }
+        let replaces_tasks = observed.replaces_tasks(&difference);
+        // Tasks that stay must keep their spec as it is written. New ones get it as the files write it.
+        let mut spec = seen.spec.clone();
+        if replaces_tasks {
+            difference.new.adopt(&urgent, &merge.wanted);
+            spec = wanted.clone();
+            spec.adopt(&merge.wanted, &difference.new);
+            merge.keep_additions(&mut spec, &seen.spec);
+        } else {
+            spec.adopt(&difference.old, &difference.new);
+            spec.storage.clone_from(&wanted.storage);
         }
+        // An update without a record keeps the stored one.
+        if difference.is_only_of_storage() {
+            spec.storage.get_or_insert_default();
+        }
+        let (id, version, difference) = (seen.id.clone(), seen.version, Box::new(difference));
+        self.steps.push(Step::ChangeService { name: name.clone(), id, version, spec, difference, replaces_tasks });
     }
 }
 
-impl Differences {
-    fn of(wanted: &ServiceSpec, seen: &ServiceSpec, files: &Wanted, observed: &Observed, how: How) -> Self {
+impl Merge {
+    fn of(wanted: &ServiceSpec, seen: &ServiceSpec, observed: &Observed, how: How) -> Self {
         let name = &wanted.annotations.name;
-        let of_last = |last: &Wanted| Some(with_life_cycle(name, last.services.get(name)?, last, observed));
-        let last = observed.last.as_ref().and_then(of_last);
-        let names_platforms = last.iter().chain([wanted]).any(|spec| !spec.task.placement.platforms.is_empty());
-        let mut found = Self { names_platforms, ..Self::default() };
+        let last = observed.last.as_ref().and_then(|last| {
+            let spec = observed.unsettled.get(name).or(last.services.get(name))?;
+            Some(with_life_cycle(name, spec, last, observed))
+        });
+        let named = observed.last.iter().filter_map(|last| last.services.get(name)).chain([wanted]);
+        let names_platforms = { named }.any(|spec| !spec.task.placement.platforms.is_empty());
         // Other clients add a digest and platforms where the files leave them open.
-        let mut old = seen.clone();
-        images::without_added_digests(&mut old.task, &wanted.task);
+        let mut seen = seen.clone();
+        images::without_added_digests(&mut seen.task, &wanted.task);
         if !names_platforms {
-            old.task.placement.platforms.clear();
+            seen.task.placement.platforms.clear();
         }
-        let last = last.as_ref().map(Fields::of);
-        // Earlier releases did not add the minor fields, so the last apply does not have them.
-        let is_known = observed.last.as_ref().is_some_and(|last| !last.origins.is_empty());
-        let other_names = files.other_names.get(name).map(Vec::as_slice).unwrap_or_default();
         // The cluster's own rollback is no manual change: fields that the files have ever changed are tried again.
-        let released = Vec::from_iter(observed.rolled_back.get(name).into_iter().flatten().map(Fields::of));
-        for field in Fields::of(&old).diff(&Fields::of(wanted)) {
-            let is_unsettled = observed.last.as_ref().is_some_and(|last| last.is_unsettled(name, &field.path));
-            let was_wanted = !is_unsettled
-                && !field.is_of_storage()
-                && last.as_ref().is_some_and(|last| last.has(&field))
-                && released.iter().all(|spec| spec.has(&field));
-            let may_wait = (was_wanted || !is_known) && !observed.lacks_folder.contains(name);
-            if how.force {
-                found.changes.push(field);
-            } else if is_update_default(&field, seen, wanted) || (may_wait && field.is_minor(other_names)) {
-                found.minor.push(field);
-            } else if was_wanted {
-                found.drift.push(field);
-            } else {
-                found.changes.push(field);
-            }
-        }
-        found
+        let released = observed.rolled_back.get(name).into_iter().flatten();
+        let bases = match &last {
+            Some(last) if !how.force => released.chain([last]).map(ServiceSpec::canonical).collect(),
+            Some(_) | None => Vec::new(),
+        };
+        Self { seen: seen.canonical(), wanted: wanted.canonical(), bases, names_platforms }
     }
 
-    /// The spec to write, and the fields that it changes.
-    fn merged(
-        self,
-        wanted: &ServiceSpec,
-        seen: &ServiceSpec,
-        replaces_tasks: bool,
-    ) -> Result<(ServiceSpec, Vec<Field>), String> {
-        let Self { mut changes, drift: mut kept, minor, names_platforms } = self;
-        if changes.iter().all(Field::is_of_storage) {
-            // Nothing else may change, or tasks would be replaced.
-            return Ok((
-                ServiceSpec { storage: Some(wanted.storage.clone().unwrap_or_default()), ..seen.clone() },
-                changes,
-            ));
+    /// The cluster's spec with each field that the files have changed.
+    fn towards(&self, wanted: &ServiceSpec) -> ServiceSpec {
+        let mut merged = if self.bases.is_empty() { wanted } else { &self.seen }.clone();
+        self.bases.iter().for_each(|base| merged.adopt(base, wanted));
+        ServiceSpec { storage: wanted.storage.clone(), ..merged }.canonical()
+    }
+
+    /// The wanted spec without what skep itself adds to files, and earlier releases or other clients did not. That waits
+    /// for a change that replaces the tasks anyway.
+    fn without_minor(&self, written: &ServiceSpec, files: &Wanted, observed: &Observed) -> ServiceSpec {
+        let (Self { seen, wanted, .. }, name) = (self, &written.annotations.name);
+        let mut urgent = wanted.clone();
+        if adds_update_defaults(seen, written) {
+            urgent.update.clone_from(&seen.update);
+            let is_usual = |own: &UpdateConfig| *own == UpdateConfig { order: own.order, ..UpdateConfig::default() };
+            urgent.rollback.take_if(|own| seen.rollback.is_none() && is_usual(own));
         }
-        if replaces_tasks {
-            changes.extend(minor);
-        } else {
-            kept.extend(minor);
+        if observed.lacks_folder.contains(name) {
+            return urgent;
         }
-        let mut spec = if kept.is_empty() { wanted.clone() } else { Fields::of(wanted).without(&kept).spec()? };
-        order_networks(&mut spec, wanted);
-        // Without these, tasks would be replaced for no reason.
+        // What the files have changed since the last apply is their own. Earlier releases left no such record.
+        let is_known = observed.last.as_ref().is_some_and(|last| !last.origins.is_empty());
+        let unchanged = if is_known { self.towards(wanted) } else { seen.clone() };
+        for mount in urgent.task.containers.iter_mut().take(1).flat_map(|container| &mut container.mounts) {
+            let is_plain = |own: &Mount| own.target == mount.target && !creates_folder(own);
+            if unchanged.mounts().any(is_plain) {
+                mount.bind.iter_mut().for_each(|bind| bind.create_mountpoint = false);
+            }
+        }
+        let other_names = files.other_names.get(name).map(Vec::as_slice).unwrap_or_default();
+        for network in &mut urgent.task.networks {
+            let Some(own) = unchanged.task.networks.iter().find(|own| own.target == network.target) else { continue };
+            let is_minor = own.aliases.iter().all(|alias| network.aliases.contains(alias))
+                && network.aliases.iter().all(|alias| own.aliases.contains(alias) || other_names.contains(alias));
+            if is_minor {
+                network.aliases.clone_from(&own.aliases);
+            }
+        }
+        urgent.canonical()
+    }
+
+    /// What clients and the cluster have added to the present spec.
+    fn keep_additions(&self, spec: &mut ServiceSpec, seen: &ServiceSpec) {
         spec.task.force_update = seen.task.force_update;
         images::keep_digests(&mut spec.task, &seen.task);
-        if !names_platforms && spec.task.images().next() == seen.task.images().next() {
+        if !self.names_platforms && spec.task.images().next() == seen.task.images().next() {
             spec.task.placement.platforms.clone_from(&seen.task.placement.platforms);
         }
-        Ok((spec, changes))
     }
 }
 
-/// Whether the difference only adds the defaults of `skep apply` to a service without an `update_config`. They count
-/// from its next update on, so they can wait for that.
-fn is_update_default(field: &Field, old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let is_unset =
-        |config: &Option<UpdateConfig>| config.as_ref().is_none_or(|config| *config == UpdateConfig::default());
-    let Some(update) = &new.update else { return false };
+fn creates_folder(mount: &Mount) -> bool {
+    mount.bind.as_ref().is_some_and(|bind| bind.create_mountpoint)
+}
+
+/// Whether `new` only adds the defaults of `skep apply` to a service without an `update_config`. They count from its
+/// next update on, so they can wait for that.
+fn adds_update_defaults(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     // Until 0.4.0, only a route made a service start first.
     let is_earlier_default = old.update == Some(UpdateConfig::of_apply(UpdateOrder::StopFirst)) && !new.has_routes();
-    let is_added = (is_unset(&old.update) || is_earlier_default) && *update == UpdateConfig::of_apply(update.order);
-    let is_usual = |config: &UpdateConfig| *config == UpdateConfig { order: config.order, ..UpdateConfig::default() };
-    let adds_rollback = is_unset(&old.rollback) && new.rollback.as_ref().is_none_or(is_usual);
-    is_added && (field.is_of_update_config() || (field.is_of_rollback_config() && adds_rollback))
-}
-
-/// Restores the order of a pod's networks, which [`Fields`] lose. The first one has the pod's address.
-pub fn order_networks(spec: &mut ServiceSpec, like: &ServiceSpec) {
-    let order = &like.task.networks;
-    if order.iter().any(|network| network.target == POD_NETWORK) {
-        spec.task.networks.sort_by_key(|network| order.iter().position(|other| other.target == network.target));
-    }
+    (old.update.is_none() || is_earlier_default)
+        && new.update.as_ref().is_some_and(|update| *update == UpdateConfig::of_apply(update.order))
 }

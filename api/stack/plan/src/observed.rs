@@ -8,7 +8,7 @@ use skep_proto::model::same_tasks::keeps_tasks;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{FileKind, NetworkSpec, Node, NodeId, ServiceSpec};
 
-use super::{Field, Fields, Wanted};
+use super::{Difference, Wanted};
 
 /// The cluster's objects of a stack. Specs refer to networks, secrets and configs by name.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +26,8 @@ pub struct Observed {
     pub foreign: BTreeMap<String, String>,
     /// The stack at the last apply, complete or not; `None` without one.
     pub last: Option<Wanted>,
+    /// By service, its spec at the last apply, with the cluster's values in the [unsettled](Wanted::unsettled) fields.
+    pub unsettled: BTreeMap<String, ServiceSpec>,
     /// Names of services whose tasks have all failed for good, or that have a container that a client has stopped.
     pub stopped: BTreeSet<String>,
     /// Whether all nodes can restart containers in place.
@@ -44,12 +46,9 @@ pub struct Observed {
 }
 
 impl Observed {
-    /// Whether the cluster replaces the tasks of a service when these fields of its spec change.
-    pub fn replaces_tasks(&self, seen: &ServiceSpec, changes: &[Field]) -> bool {
-        // Both pass through the fields, so that another way to write a default makes no difference.
-        let before = Fields::of(seen);
-        let (Ok(old), Ok(new)) = (before.spec(), before.with(changes).spec()) else { return true };
-        !keeps_tasks(&old, &new, |_| true, |network| self.open_networks.contains(network))
+    /// Whether the cluster replaces the tasks of a service for this difference.
+    pub fn replaces_tasks(&self, Difference { old, new }: &Difference) -> bool {
+        !keeps_tasks(old, new, |_| true, |network| self.open_networks.contains(network))
     }
 }
 

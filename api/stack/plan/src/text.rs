@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use skep_docker_json::fields::passwords::hidden;
-use skep_docker_json::fields::{sent_files, value_shown};
+use skep_docker_json::fields::{self, Field, sent_files, value_shown};
 use skep_proto::labels::IMAGE_LABEL;
 use skep_proto::quantity::{bytes, cpus};
 use skep_proto::text::escaped;
@@ -14,7 +14,7 @@ use skep_proto::units::format_duration;
 
 use super::describe::short_image;
 use super::words::{self, word};
-use super::{Drift, Field, Loss, Plan, Step, describe};
+use super::{Difference, Loss, Plan, Step, describe};
 
 /// The fields for which one line stands when a mount is added, removed, or of another type.
 const MOUNT_KEYS: [&str; 6] = [
@@ -44,6 +44,14 @@ pub struct Report {
     pub losses: Vec<Loss>,
 }
 
+/// A change that was made outside of the files.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Drift {
+    pub service: String,
+    /// `old` is the cluster's value, `new` that of the files.
+    pub fields: Vec<Field>,
+}
+
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     /// `create`, `change` or `remove`.
@@ -57,11 +65,19 @@ pub struct Change {
     pub nodes: Option<Vec<String>>,
 }
 
+impl Drift {
+    fn of(Difference { old, new }: &Difference) -> Self {
+        Self { service: old.annotations.name.clone(), fields: fields::between(old, new).iter().map(hidden).collect() }
+    }
+}
+
 impl fmt::Display for Plan {
     /// One line for each change and each changed field, then changes outside of the files, and notes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut actions = Vec::new();
         for step in &self.steps {
             let (action, kind, name, fields) = parts(step);
+            actions.push(action);
             let sign = match action {
                 "create" => '+',
                 "change" => '~',
@@ -71,20 +87,20 @@ impl fmt::Display for Plan {
             if let Step::MakeService { spec, nodes, .. } = step {
                 describe::lines(spec, nodes).iter().try_for_each(|line| writeln!(f, "    {}", escaped(line)))?;
             }
-            write_fields(f, fields, is_of_pod(step))?;
+            write_fields(f, &fields, is_of_pod(step))?;
             if let Step::ChangeService { spec, replaces_tasks: true, .. } = step {
                 describe::wait_of_visitors(spec).iter().try_for_each(|line| writeln!(f, "    {line}"))?;
             }
         }
-        for drift in &self.drift {
+        for drift in self.drift.iter().map(Drift::of) {
             writeln!(
                 f,
                 "! service {} was changed outside of the files and keeps the change; --force undoes it:",
                 drift.service
             )?;
-            for field in drift.fields.iter().map(hidden) {
-                let (is, should) = sides(&field);
-                writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", word(&field, true))))?;
+            for field in &drift.fields {
+                let (is, should) = sides(field);
+                writeln!(f, "    {}", escaped(&format!("{}: {is}, the files say {should}", word(field, true))))?;
             }
         }
         for note in &self.notes {
@@ -96,7 +112,7 @@ impl fmt::Display for Plan {
         if self.steps.is_empty() {
             return writeln!(f, "stack {}: no changes", self.stack);
         }
-        let count = |wanted: &str| self.steps.iter().filter(|s| parts(s).0 == wanted).count();
+        let count = |wanted: &str| actions.iter().filter(|action| **action == wanted).count();
         let counts = [("create", count("create")), ("change", count("change")), ("remove", count("remove"))];
         let words: Vec<String> =
             counts.iter().filter(|(_, n)| *n > 0).map(|(word, n)| format!("{n} to {word}")).collect();
@@ -152,7 +168,7 @@ fn is_of_pod(step: &Step) -> bool {
 /// Without the records of skep, and without the label that only repeats the image.
 fn said(fields: &[Field]) -> impl Iterator<Item = &Field> {
     let has_image = fields.iter().any(|field| field.of_container().is_some_and(|rest| rest == ["Image"]));
-    fields.iter().filter(move |field| !(field.is_of_storage() || (has_image && field.path == ["Labels", IMAGE_LABEL])))
+    fields.iter().filter(move |field| !(field.path[0] == "Storage" || (has_image && field.path == ["Labels", IMAGE_LABEL])))
 }
 
 /// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
@@ -190,19 +206,20 @@ fn mount_line(fields: &[Field], target: &str) -> String {
 }
 
 /// (action, kind, name, changed fields).
-fn parts(step: &Step) -> (&'static str, &'static str, &str, &[Field]) {
+fn parts(step: &Step) -> (&'static str, &'static str, &str, Vec<Field>) {
     match step {
-        Step::MakeNetwork { name, .. } => ("create", "network", name, &[]),
-        Step::MakeFile { kind, name, .. } => ("create", kind.word(), name, &[]),
-        Step::SetNamespace { name, pods: None, .. } => ("remove", "namespace", name, &[]),
-        Step::SetNamespace { name, is_new, fields, .. } => {
-            (if *is_new { "create" } else { "change" }, "namespace", name, fields)
+        Step::MakeNetwork { name, .. } => ("create", "network", name, Vec::new()),
+        Step::MakeFile { kind, name, .. } => ("create", kind.word(), name, Vec::new()),
+        Step::SetNamespace { name, pods: None, .. } => ("remove", "namespace", name, Vec::new()),
+        Step::SetNamespace { name, pods: Some(pods), present } => {
+            let fields = describe::namespaces::changes(&present.clone().unwrap_or_default(), pods);
+            (if present.is_none() { "create" } else { "change" }, "namespace", name, fields)
         }
-        Step::MakeService { name, .. } => ("create", "service", name, &[]),
-        Step::ChangeService { name, fields, .. } => ("change", "service", name, fields),
-        Step::RemoveService { name, .. } => ("remove", "service", name, &[]),
-        Step::RemoveNetwork { name, .. } => ("remove", "network", name, &[]),
-        Step::RemoveFile { kind, name, .. } => ("remove", kind.word(), name, &[]),
+        Step::MakeService { name, .. } => ("create", "service", name, Vec::new()),
+        Step::ChangeService { name, difference, .. } => ("change", "service", name, fields::between(&difference.old, &difference.new)),
+        Step::RemoveService { name, .. } => ("remove", "service", name, Vec::new()),
+        Step::RemoveNetwork { name, .. } => ("remove", "network", name, Vec::new()),
+        Step::RemoveFile { kind, name, .. } => ("remove", kind.word(), name, Vec::new()),
     }
 }
 
@@ -217,11 +234,10 @@ impl Plan {
             Change { action: action.to_owned(), kind: kind.to_owned(), name: name.to_owned(), fields, nodes }
         };
         let changes = self.steps.iter().map(change).collect();
-        let drift = |drift: &Drift| Drift { fields: drift.fields.iter().map(hidden).collect(), ..drift.clone() };
         Report {
             stack: self.stack.clone(),
             changes,
-            drift: self.drift.iter().map(drift).collect(),
+            drift: self.drift.iter().map(Drift::of).collect(),
             notes: self.notes.clone(),
             losses: self.losses.clone(),
         }
@@ -232,7 +248,7 @@ impl Plan {
         let of_step = |step: &Step| {
             let (action, "service", name, fields) = parts(step) else { return None };
             let name = name.strip_prefix(&self.stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(name);
-            let fields = said(fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
+            let fields = said(&fields).filter(|field| field.path != ["TaskTemplate", "ForceUpdate"]);
             let fields = Vec::from_iter(fields.map(|field| word(field, is_of_pod(step))));
             Some(match (action, &fields[..]) {
                 ("create", _) => format!("+{name}"),

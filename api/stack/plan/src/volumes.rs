@@ -11,17 +11,17 @@ use skep_proto::model::{Node, ServiceSpec};
 use skep_proto::quantity::count;
 use skep_proto::template::task::{TaskContext, expand_text};
 
-use super::{Field, Observed, Step, VolumeSeen, describe};
+use super::{Observed, Step, VolumeSeen, describe};
 
 pub fn notes(step: &Step, observed: &Observed) -> Vec<String> {
-    let Step::ChangeService { name, spec, fields, .. } = step else { return Vec::new() };
+    let Step::ChangeService { name, spec, difference, .. } = step else { return Vec::new() };
     let mut notes = Vec::new();
-    if fields.iter().all(Field::is_of_storage) {
+    if difference.is_only_of_storage() {
         notes.push(format!("service {name}: only the record of its storage changes; no task is restarted"));
-    } else if fields.iter().all(|field| field.is_protection() || field.is_of_storage()) {
+    } else if difference.is_only_of_protection() {
         notes.push(format!("service {name}: only the backups or standbys of its volumes change; no task is restarted"));
     }
-    if fields.iter().any(Field::is_constraints) {
+    if difference.old.task.placement.constraints != difference.new.task.placement.constraints {
         notes.extend(observed.volumes.iter().filter_map(|volume| displaced(name, spec, volume, &observed.nodes)));
     }
     notes

@@ -112,11 +112,6 @@ impl Wanted {
         self.services.values().flat_map(references).chain(self.objects.iter().flat_map(Object::references))
     }
 
-    /// Whether an incomplete apply may have written the field of a service, or a part of it.
-    pub(super) fn is_unsettled(&self, service: &str, field: &[String]) -> bool {
-        self.unsettled.get(service).into_iter().flatten().any(|path| path.starts_with(field) || field.starts_with(path))
-    }
-
     /// Replaces the names of secrets and configs by those in the cluster.
     pub fn resolved(&self, names: &BTreeMap<(FileKind, String), String>) -> Self {
         let services = self.services.iter().map(|(name, spec)| (name.clone(), super::with_names(spec, names)));

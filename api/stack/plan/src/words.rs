@@ -1,8 +1,6 @@
 //! What a Compose file calls the fields of Docker's API.
 
-use skep_docker_json::fields::shown;
-
-use super::Field;
+use skep_docker_json::fields::{Field, shown};
 
 /// The names that are not the API's in snake case.
 const KEYS: [(&str, &str); 18] = [

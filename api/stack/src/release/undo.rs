@@ -9,7 +9,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use skep_backend::stacks::{Action, Step};
 use skep_backend::state::ClusterState;
-use skep_plan::Fields;
 use skep_proto::model::document::{Kind, Stored};
 use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::service_storage::Rewrite;
@@ -304,7 +303,7 @@ fn restore(state: &dyn ClusterState, one: &StoredRelease, mut spec: ServiceSpec,
     spec.inherit_storage(&present.spec, Rewrite::Rollback);
     // What has failed the release may make the pages of the earlier version fail too.
     spec.update.iter_mut().for_each(|update| update.awaited_pages.clear());
-    let differs = Fields::of(&spec) != Fields::of(&observe::with_network_names(&present.spec, state));
+    let differs = !spec.is_like(&observe::with_network_names(&present.spec, state));
     let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
     (differs && is_untouched(one, &present)).then_some(step)
 }

@@ -9,7 +9,7 @@ use skep_backend::state::ClusterState;
 use skep_io::thread::Workers;
 use skep_operations::Surveys;
 use skep_plan::checkout::FileIdentity;
-use skep_plan::{Field, Prune, Refusal, Step, plan};
+use skep_plan::{Prune, Refusal, Step, plan};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{Dialect, NodeId, NodeState};
@@ -185,15 +185,12 @@ fn with_specs(request: &Request, result: &Resolved) -> Request {
 fn new_images(request: &Request, state: &dyn ClusterState) -> Result<BTreeMap<String, String>, StackError> {
     let wanted = &request.wanted;
     let observed = observe::observe(state, wanted, &request.contents, &History::of(state, &wanted.name)?);
-    // Sent files are added to the specs later.
-    let replaces = |name: &str, mut fields: Vec<Field>| {
-        fields.retain(|field| !field.is_of_sent_files());
-        observed.services.get(name).is_some_and(|seen| observed.replaces_tasks(&seen.spec, &fields))
-    };
     let image = |step: Step| match step {
         Step::MakeService { name, spec, .. } => Some((name, spec)),
-        Step::ChangeService { name, spec, fields, replaces_tasks: true, .. } => {
-            replaces(&name, fields).then_some((name, spec))
+        // Sent files are added to the specs later.
+        Step::ChangeService { name, spec, mut difference, replaces_tasks: true, .. } => {
+            difference.new.task.force_update = difference.old.task.force_update;
+            observed.replaces_tasks(&difference.without_sent_files()).then_some((name, spec))
         }
         _ => None,
     };

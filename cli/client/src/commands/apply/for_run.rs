@@ -6,9 +6,8 @@
 
 use anyhow::{Context, bail, ensure};
 use serde_json::{Value, json};
-use skep_docker_json::fields::shown;
+use skep_docker_json::fields::{Field, shown};
 use skep_manifest::compose::service_name;
-use skep_plan::Field;
 use skep_proto::model::ServiceMode;
 use skep_stack::{Request, ResolveImage};
 
