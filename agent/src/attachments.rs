@@ -4,8 +4,8 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_backend::attachments::{AttachmentRequest, ClusterError, ClusterNetworks};
 use skep_proto::model::{ContainerId, Network, NetworkId};
+use skep_rpc::attach::attachments_client::AttachmentsClient;
 use skep_wire::attach as wire;
-use skep_wire::attach::attachments_client::AttachmentsClient;
 
 use super::managers::Managers;
 

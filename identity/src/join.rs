@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use skep_proto::model::Clock;
 use skep_proto::model::{Availability, NodeRole, Timestamp};
-use skep_wire::ca::certificate_authority_client::CertificateAuthorityClient;
+use skep_rpc::ca::certificate_authority_client::CertificateAuthorityClient;
 use skep_wire::ca::{GetRootCaRequest, IssueCertificateRequest, JoinAvailability};
 use tonic::transport::Channel;
 

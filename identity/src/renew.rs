@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use skep_proto::model::{NodeRole, Timestamp};
-use skep_wire::ca::certificate_authority_client::CertificateAuthorityClient;
+use skep_rpc::ca::certificate_authority_client::CertificateAuthorityClient;
 use skep_wire::ca::{RenewCertificateRequest, RenewExpiredCertificateRequest};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;

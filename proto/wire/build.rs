@@ -37,7 +37,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .bytes(".")
         .skip_debug(SECRET_MESSAGES)
-        .codec_path("crate::Codec")
+        // The services are in skep-rpc.
+        .build_client(false)
+        .build_server(false)
         .include_file("wire.rs")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

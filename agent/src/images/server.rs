@@ -1,7 +1,7 @@
 //! Sends this node's images to other nodes.
 
 use skep_engine::images::{Digest, ImageError, Images};
-use skep_wire::peers::content_server::Content;
+use skep_rpc::peers::content_server::Content;
 use skep_wire::peers::{PartsRequest, PartsResponse, ReadRequest, ReadResponse};
 use tonic::{Request, Response, Status};
 

@@ -19,11 +19,11 @@ use skep_backend::state::ClusterState;
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::stack::{STACK_LABEL, origin_key};
-use skep_plan::directives::LifeCycle;
 use skep_plan::Wanted;
+use skep_plan::directives::LifeCycle;
 use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
-use skep_proto::model::{Config, ServiceSpec};
 use skep_proto::model::stack::release::{Cause, Release, State};
+use skep_proto::model::{Config, ServiceSpec};
 
 use crate::StackError;
 use crate::messages::{Base64, FileContent};

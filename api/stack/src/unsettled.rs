@@ -37,7 +37,8 @@ pub fn blend(whole: &mut Wanted, before: &Wanted) {
 /// For [`skep_plan::Observed::unsettled`].
 pub fn specs(last: &Wanted, seen: &BTreeMap<String, ServiceSeen>) -> BTreeMap<String, ServiceSpec> {
     let of_service = |name: &String| {
-        let (paths, wanted, seen) = (&last.unsettled[name], Fields::of(last.services.get(name)?), &seen.get(name)?.spec);
+        let (paths, wanted, seen) =
+            (&last.unsettled[name], Fields::of(last.services.get(name)?), &seen.get(name)?.spec);
         let mut fields = wanted.diff(&Fields::of(seen));
         fields.retain(|field| paths.iter().any(|path| path.starts_with(&field.path) || field.path.starts_with(path)));
         // If the fields do not fit together, no difference counts as a manual change.

@@ -6,8 +6,8 @@ use skep_agent::managers::Managers;
 use skep_backend::attachments::ClusterError;
 use skep_proto::model::NodeDescription;
 use skep_proto::model::node::Departure;
+use skep_rpc::volumes::volumes_client::VolumesClient;
 use skep_wire::volumes::DepartRequest;
-use skep_wire::volumes::volumes_client::VolumesClient;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rand::{RngCore, TryRngCore, rngs::OsRng};
 use skep_identity::{Identity, LiveIdentity};
 use skep_proto::model::{Availability, NodeId, NodeRole, Timestamp};
-use skep_wire::ca::certificate_authority_server::{CertificateAuthority, CertificateAuthorityServer};
+use skep_rpc::ca::certificate_authority_server::{CertificateAuthority, CertificateAuthorityServer};
 use skep_wire::ca::{
     CertificateResponse, GetRootCaRequest, GetRootCaResponse, IssueCertificateRequest, JoinAvailability,
     RenewCertificateRequest, RenewExpiredCertificateRequest,

@@ -10,7 +10,7 @@ use skep_identity::{
     BACK_DATE, Connector, Credentials, Dialer, Disk, Expect, Identity, LiveIdentity, NodeKey, Renewer, Revoked,
 };
 use skep_proto::model::{Availability, ClusterId, NodeId, NodeRole, Timestamp};
-use skep_wire::ca::certificate_authority_client::CertificateAuthorityClient;
+use skep_rpc::ca::certificate_authority_client::CertificateAuthorityClient;
 use skep_wire::ca::{GetRootCaRequest, IssueCertificateRequest};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

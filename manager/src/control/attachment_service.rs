@@ -6,8 +6,8 @@ use std::sync::Arc;
 use skep_backend::control::ControlError;
 use skep_identity::Identity;
 use skep_proto::model::{ContainerId, NetworkId, NodeId};
+use skep_rpc::attach::attachments_server::{Attachments, AttachmentsServer};
 use skep_wire::attach as wire;
-use skep_wire::attach::attachments_server::{Attachments, AttachmentsServer};
 use tonic::{Request, Response, Status};
 
 use super::{AttachError, AttachRequest, Control};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skep_proto::model::way_in::WayIn;
 use skep_proto::text::clip;
-use skep_wire::gateway::floating_server::{Floating, FloatingServer};
+use skep_rpc::gateway::floating_server::{Floating, FloatingServer};
 use skep_wire::gateway::{LeaseRequest, LeaseResponse};
 use tokio::sync::Mutex;
 use tokio::time::Instant;

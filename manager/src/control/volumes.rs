@@ -12,7 +12,7 @@ use skep_core::volumes::{choice, moves};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
-use skep_wire::volumes::volumes_server::{Volumes, VolumesServer};
+use skep_rpc::volumes::volumes_server::{Volumes, VolumesServer};
 use skep_wire::volumes::{DepartRequest, DepartResponse, LeaseResponse, Names, OwnersResponse, RemovedResponse};
 use tonic::{Request, Response, Status};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use skep_identity::Identity;
+use skep_rpc::membership::membership_server::{Membership as Calls, MembershipServer};
 use skep_wire::membership as wire;
-use skep_wire::membership::membership_server::{Membership as Calls, MembershipServer};
 use tonic::{Request, Response, Status};
 
 use super::{CALL, Membership};

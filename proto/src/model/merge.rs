@@ -18,7 +18,8 @@ impl ServiceSpec {
     /// Gives each field in which `from` and `to` differ the value of `to`, and leaves the others. Both should be
     /// [canonical](Self::canonical). Variables, labels, mounts, ports and the like are fields by their names.
     pub fn adopt(&mut self, from: &Self, to: &Self) {
-        let Self { annotations: Annotations { name, labels }, task, mode, update, rollback, endpoint, order, storage } = self;
+        let Self { annotations: Annotations { name, labels }, task, mode, update, rollback, endpoint, order, storage } =
+            self;
         whole(name, &from.annotations.name, &to.annotations.name);
         by_key(labels, &from.annotations.labels, &to.annotations.labels);
         task.merge(&from.task, &to.task);

@@ -13,9 +13,9 @@ use skep_proto::model::backup::{BackupOrder, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
 use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
+use skep_rpc::peers::transfers_client::TransfersClient;
 use skep_runner::{KeyLocks, Runner};
 use skep_wire::peers::GrantRequest;
-use skep_wire::peers::transfers_client::TransfersClient;
 
 use super::folders::Folders;
 use super::follow::{self, NodeFollower};

@@ -9,8 +9,8 @@ use futures_util::future::select_ok;
 use skep_agent::session::SessionStatus;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
+use skep_rpc::volumes::volumes_client::VolumesClient;
 use skep_wire::volumes::Names;
-use skep_wire::volumes::volumes_client::VolumesClient;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 

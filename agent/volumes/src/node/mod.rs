@@ -24,8 +24,8 @@ use skep_backend::ControlError;
 use skep_backend::attachments::ClusterError;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
+use skep_rpc::volumes::volumes_client::VolumesClient;
 use skep_wire::volumes::Names;
-use skep_wire::volumes::volumes_client::VolumesClient;
 use tonic::transport::Channel;
 
 /// How long the removal of a volume waits for the managers. Without them their record stays, which loses nothing.

@@ -14,7 +14,7 @@ use skep_proto::model::Labels;
 use skep_proto::model::backup::{Place, RepositoryAccess};
 use skep_proto::model::repository::{Backup, Catalog, Removal, Retention};
 use skep_proto::model::transfer::TransferPeer;
-use skep_wire::peers::transfers_client::TransfersClient;
+use skep_rpc::peers::transfers_client::TransfersClient;
 use skep_wire::peers::{PullRequest, PullResponse};
 use tempfile::TempDir;
 use tokio::net::UnixListener;

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use skep_mirror::{Pass, Progress, Source};
 use skep_proto::chain;
 use skep_proto::model::NodeId;
-use skep_wire::peers::transfers_server::Transfers;
+use skep_rpc::peers::transfers_server::Transfers;
 use skep_wire::peers::{GrantRequest, GrantResponse, PullRequest, PullResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

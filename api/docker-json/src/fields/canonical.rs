@@ -23,7 +23,16 @@ const KEYED: [(&str, &str); 6] = [
 /// Lists without a meaningful order.
 const SETS: [&str; 5] = ["Aliases", "CapabilityAdd", "CapabilityDrop", "Groups", "Constraints"];
 /// Fields whose zero or empty value differs from the default, such as zero replicas.
-const MEANINGFUL: [&str; 8] = ["Replicas", "MaxConcurrent", "TotalCompletions", "Parallelism", "Global", "GlobalJob", "StopGracePeriod", "MemorySwappiness"];
+const MEANINGFUL: [&str; 8] = [
+    "Replicas",
+    "MaxConcurrent",
+    "TotalCompletions",
+    "Parallelism",
+    "Global",
+    "GlobalJob",
+    "StopGracePeriod",
+    "MemorySwappiness",
+];
 /// skep's extension for pods is in the model's format, in which only nulls can be omitted.
 const POD: &str = "Pod";
 
@@ -118,7 +127,9 @@ fn keyed(name: &str, value: &Value) -> Option<Value> {
             }
             let mut items: Vec<Value> = list.iter().map(|item| keyed("", item).unwrap_or(Value::Null)).collect();
             if name == "Constraints" {
-                items.iter_mut().for_each(|item| *item = json!(canonical_constraint(item.as_str().unwrap_or_default())));
+                items
+                    .iter_mut()
+                    .for_each(|item| *item = json!(canonical_constraint(item.as_str().unwrap_or_default())));
             }
             if SETS.contains(&name) {
                 items.sort_by_key(Value::to_string);

@@ -13,11 +13,20 @@ fn choices() -> Vec<(&'static str, Value)> {
         ("Mode", json!([{"Replicated": {}}, {"Replicated": {"Replicas": 1}}, {"Replicated": {"Replicas": 0}}])),
         ("UpdateConfig", json!([{"Parallelism": 1}, {"Parallelism": 1, "Order": "stop-first"}, {}, {"Delay": 9}])),
         ("EndpointSpec Mode", json!(["vip", "dnsrr"])),
-        ("EndpointSpec Ports", json!([[{"TargetPort": 1}], [{"TargetPort": 2}, {"TargetPort": 1, "HostIP": "0.0.0.0"}]])),
-        ("TaskTemplate RestartPolicy", json!([{}, {"Delay": 5_000_000_000_u64}, {"MaxAttempts": 0}, {"Condition": "none"}])),
+        (
+            "EndpointSpec Ports",
+            json!([[{"TargetPort": 1}], [{"TargetPort": 2}, {"TargetPort": 1, "HostIP": "0.0.0.0"}]]),
+        ),
+        (
+            "TaskTemplate RestartPolicy",
+            json!([{}, {"Delay": 5_000_000_000_u64}, {"MaxAttempts": 0}, {"Condition": "none"}]),
+        ),
         ("TaskTemplate Resources", json!([{"Limits": {}}, {"Limits": {"Pids": 9}}, {"MemorySwappiness": 0}])),
         ("TaskTemplate Placement Constraints", json!([["a==b", "c!=d"], ["c != d", "a == b"], ["a==c"]])),
-        ("TaskTemplate Networks", json!([[{"Target": "n", "Aliases": ["a", "b"]}], [{"Target": "n", "Aliases": ["b", "a"]}], [{"Target": "m"}]])),
+        (
+            "TaskTemplate Networks",
+            json!([[{"Target": "n", "Aliases": ["a", "b"]}], [{"Target": "n", "Aliases": ["b", "a"]}], [{"Target": "m"}]]),
+        ),
         ("C Image", json!(["x:latest", "docker.io/library/x", "y"])),
         ("C Env", json!([["A=1", "B=2"], ["B=2", "A=0", "A=1"], ["A="], ["A"], ["B=3"]])),
         ("C Init", json!([false, true])),
@@ -33,7 +42,8 @@ fn specs() -> impl Strategy<Value = ServiceSpec> {
         let (mut spec, choices) = (json!({"Name": "s", "TaskTemplate": {"ContainerSpec": {"Image": "x"}}}), choices());
         for (position, value) in chosen {
             let (path, values) = &choices[position];
-            let path = path.strip_prefix("C ").map_or((*path).to_owned(), |key| format!("TaskTemplate ContainerSpec {key}"));
+            let path =
+                path.strip_prefix("C ").map_or((*path).to_owned(), |key| format!("TaskTemplate ContainerSpec {key}"));
             let path = Vec::from_iter(path.split(' ').map(str::to_owned));
             set(&mut spec, &path, Some(value.get(values.as_array().unwrap())));
         }

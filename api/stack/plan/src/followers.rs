@@ -7,12 +7,7 @@ use super::{FileWanted, version_of};
 
 /// Applies the difference between `before` and `now` to the last spec of a service from an earlier file. Other fields
 /// keep their values, even if an earlier release set them.
-pub fn changed(
-    last: &ServiceSpec,
-    before: &ServiceSpec,
-    now: &ServiceSpec,
-    files: &[FileWanted],
-) -> ServiceSpec {
+pub fn changed(last: &ServiceSpec, before: &ServiceSpec, now: &ServiceSpec, files: &[FileWanted]) -> ServiceSpec {
     let mut spec = last.clone();
     spec.adopt(&before.canonical(), &now.canonical());
     // `plan` chooses the version of a secret or config whose content changed.

@@ -87,8 +87,9 @@ impl Plan {
         for step in &mut self.steps {
             let Step::ChangeService { name, spec, difference, replaces_tasks: true, .. } = step else { continue };
             let Some((of_files, seen)) = wanted.services.get(name).zip(observed.services.get(name)) else { continue };
-            let is_drift =
-                |Difference { old, new }: &Difference| old.annotations.name == *name && old.task.restart != new.task.restart;
+            let is_drift = |Difference { old, new }: &Difference| {
+                old.annotations.name == *name && old.task.restart != new.task.restart
+            };
             if self.drift.iter().any(is_drift) {
                 continue;
             }

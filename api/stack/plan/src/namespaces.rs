@@ -44,4 +44,3 @@ impl Plan {
         self.steps.extend(steps);
     }
 }
-

@@ -168,7 +168,9 @@ fn is_of_pod(step: &Step) -> bool {
 /// Without the records of skep, and without the label that only repeats the image.
 fn said(fields: &[Field]) -> impl Iterator<Item = &Field> {
     let has_image = fields.iter().any(|field| field.of_container().is_some_and(|rest| rest == ["Image"]));
-    fields.iter().filter(move |field| !(field.path[0] == "Storage" || (has_image && field.path == ["Labels", IMAGE_LABEL])))
+    fields
+        .iter()
+        .filter(move |field| !(field.path[0] == "Storage" || (has_image && field.path == ["Labels", IMAGE_LABEL])))
 }
 
 /// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
@@ -216,7 +218,9 @@ fn parts(step: &Step) -> (&'static str, &'static str, &str, Vec<Field>) {
             (if present.is_none() { "create" } else { "change" }, "namespace", name, fields)
         }
         Step::MakeService { name, .. } => ("create", "service", name, Vec::new()),
-        Step::ChangeService { name, difference, .. } => ("change", "service", name, fields::between(&difference.old, &difference.new)),
+        Step::ChangeService { name, difference, .. } => {
+            ("change", "service", name, fields::between(&difference.old, &difference.new))
+        }
         Step::RemoveService { name, .. } => ("remove", "service", name, Vec::new()),
         Step::RemoveNetwork { name, .. } => ("remove", "network", name, Vec::new()),
         Step::RemoveFile { kind, name, .. } => ("remove", kind.word(), name, Vec::new()),

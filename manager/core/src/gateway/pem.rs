@@ -4,7 +4,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use skep_identity::pem;
+use skep_key_formats::pem;
 use skep_proto::model::Timestamp;
 
 /// The beginning and the end of the first certificate.

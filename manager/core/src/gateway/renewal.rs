@@ -110,8 +110,8 @@ pub fn hasten(state: &State, host: &str, revoke: bool) -> Result<Document, Strin
     let stored = state.documents().named(&Kind::Certificate.path("", host)).ok_or_else(none)?;
     let mut record: CertificateRecord = stored.read().map_err(|error| error.to_string())?;
     if revoke && record.issuer.starts_with("https://") {
-        let chain = skep_identity::pem::certificates(&record.pem.0).map_err(|error| error.to_string())?;
-        record.leaked.push(skep_identity::pem::encode_certificates(&chain));
+        let chain = skep_key_formats::pem::certificates(&record.pem.0).map_err(|error| error.to_string())?;
+        record.leaked.push(skep_key_formats::pem::encode_certificates(&chain));
         record.leaked.dedup();
     }
     record.renew_at = Timestamp(0);

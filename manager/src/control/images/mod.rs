@@ -16,8 +16,8 @@ use skep_identity::Identity;
 use skep_proto::model::image_transfer::OfferedImage;
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{NodeId, ServiceId, Task};
+use skep_rpc::images::images_server::{Images, ImagesServer};
 use skep_wire::images as wire;
-use skep_wire::images::images_server::{Images, ImagesServer};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 

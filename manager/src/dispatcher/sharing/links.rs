@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::{NodeId, NodeRole};
+use skep_rpc::dispatch::relay_client::RelayClient;
 use skep_wire::dispatch as wire;
-use skep_wire::dispatch::relay_client::RelayClient;
 use tonic::transport::Channel;
 
 use super::facts::Report;

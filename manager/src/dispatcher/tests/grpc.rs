@@ -6,11 +6,11 @@ use bytes::Bytes;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skep_identity::{Connector, Credentials, Expect, LiveIdentity, NodeKey, Revoked};
+use skep_rpc::session::dispatcher_client::DispatcherClient;
+use skep_rpc::session::streams_client::StreamsClient;
 use skep_wire::convert::Assembler;
 use skep_wire::session as wire;
 use skep_wire::session::Chunk;
-use skep_wire::session::dispatcher_client::DispatcherClient;
-use skep_wire::session::streams_client::StreamsClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -356,8 +356,8 @@ async fn a_request_for_a_stream_ends_after_ten_seconds() {
 
 #[tokio::test]
 async fn a_worker_may_not_relay() {
+    use skep_rpc::dispatch::relay_client::RelayClient;
     use skep_wire::dispatch::VitalsRequest;
-    use skep_wire::dispatch::relay_client::RelayClient;
     let c = Cluster::new().await;
     let channel = c.worker().channel(c.leader.address, Expect::Role(NodeRole::Manager));
     let status = RelayClient::new(channel).vitals(VitalsRequest { tasks: vec![] }).await.unwrap_err();

@@ -15,8 +15,8 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use skep_io::thread::Workers;
+use skep_rpc::raft::raft_client::RaftClient;
 use skep_wire::raft as pb;
-use skep_wire::raft::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Channel;

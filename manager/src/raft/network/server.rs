@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use openraft::raft::VoteResponse;
+use skep_rpc::raft::raft_server;
 use skep_wire::raft as pb;
-use skep_wire::raft::raft_server;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 

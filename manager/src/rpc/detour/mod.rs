@@ -16,8 +16,8 @@ use bytes::Bytes;
 use futures_util::{Stream as Items, StreamExt, stream};
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
+use skep_rpc::session::detours_client::DetoursClient;
 use skep_wire::session::Chunk;
-use skep_wire::session::detours_client::DetoursClient;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream, WriteHalf};
 use tonic::Streaming;
 

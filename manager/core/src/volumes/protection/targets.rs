@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use skep_identity::recovery::RecoveryPassword;
+use skep_key_formats::recovery::RecoveryPassword;
 use skep_proto::model::backup::{BackupTarget, NewTarget, NodeFolder, Place, RepositoryAccess};
 use skep_proto::model::protection::is_name;
 use skep_proto::model::repository::{Bucket, Confidential};

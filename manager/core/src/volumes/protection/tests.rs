@@ -6,7 +6,7 @@ mod stacks;
 
 use std::time::Duration;
 
-use skep_identity::recovery::RecoveryPassword;
+use skep_key_formats::recovery::RecoveryPassword;
 use skep_proto::model::backup::{BackupOrder, BackupRequest, NewTarget, SavedBackup};
 use skep_proto::model::container::VolumeOptions;
 use skep_proto::model::recovery::{Origin, RecoveryRequest};

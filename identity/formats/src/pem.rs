@@ -35,7 +35,7 @@ pub fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
 }
 
 /// The content of the first block with this label.
-pub(crate) fn block(label: &str, text: &str) -> Option<Vec<u8>> {
+pub fn block(label: &str, text: &str) -> Option<Vec<u8>> {
     let (_, rest) = text.split_once(&format!("-----BEGIN {label}-----"))?;
     let (body, _) = rest.split_once("-----END")?;
     STANDARD.decode(body.split_whitespace().collect::<String>()).ok()
