@@ -5,11 +5,12 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use skep_proto::digest::DigestReader;
 use skep_proto::glob::Ignore;
-use skep_proto::model::sent_files::{Content, GIT, IGNORE_FILE, Listing, SentFiles, join};
+use skep_proto::model::sent_files::{Content, Entry, GIT, IGNORE_FILE, Listing, SentFiles, join};
 
 use crate::NodeEngine;
 
@@ -23,8 +24,8 @@ impl NodeEngine {
                 let root = PathBuf::from_iter(Path::new(&original).join(&part.at).components());
                 let nested = parts.iter().map(|other| Path::new(&original).join(&other.at)).collect();
                 let original = Original { root, path: part.path.clone(), nested };
-                if let Ok(Ok(true)) = skep_io::task::spawn_blocking(move || original.differs(&sent)).await {
-                    edited.insert(part.path.clone());
+                if let Ok(Ok(Some(file))) = skep_io::task::spawn_blocking(move || original.edited(&sent)).await {
+                    edited.insert(file.display().to_string());
                 }
             }
         }
@@ -45,18 +46,19 @@ impl Original {
         if name.is_empty() { self.root.clone() } else { self.root.join(OsStr::from_bytes(name)) }
     }
 
-    fn differs(&self, sent: &Listing) -> io::Result<bool> {
+    /// The first file that differs.
+    fn edited(&self, sent: &Listing) -> io::Result<Option<PathBuf>> {
         // An apply leaves a missing path as it is, so it would be no way out.
         fs::metadata(&self.root)?;
         for (name, entry) in &sent.0 {
-            if !has(&self.place(name), &entry.content)? {
-                return Ok(true);
+            if !has(&self.place(name), entry)? {
+                return Ok(Some(self.place(name)));
             }
         }
-        Ok(self.root.is_dir() && self.has_new_file(sent)?)
+        if self.root.is_dir() { self.new_file(sent) } else { Ok(None) }
     }
 
-    fn has_new_file(&self, sent: &Listing) -> io::Result<bool> {
+    fn new_file(&self, sent: &Listing) -> io::Result<Option<PathBuf>> {
         // A folder outside the project has its own patterns.
         let inside = self.path.strip_prefix("./").unwrap_or_default();
         let project = self.root.ancestors().nth(Path::new(inside).components().count()).unwrap_or(&self.root);
@@ -67,7 +69,10 @@ impl Original {
             for entry in fs::read_dir(self.place(&folder))? {
                 let entry = entry?;
                 let (name, kind) = (join(&folder, entry.file_name().as_bytes()), entry.file_type()?);
+                // Editors leave backups and swap files.
                 let is_left_out = entry.file_name().as_bytes() == GIT
+                    || name.ends_with(b"~")
+                    || name.ends_with(b".swp")
                     || self.nested.contains(&entry.path())
                     || ignore.excludes(&join(inside.as_bytes(), &name));
                 if is_left_out {
@@ -76,19 +81,21 @@ impl Original {
                 if kind.is_dir() {
                     folders.push(name);
                 } else if (kind.is_file() || kind.is_symlink()) && !sent.0.contains_key(&name) {
-                    return Ok(true);
+                    return Ok(Some(entry.path()));
                 }
             }
         }
-        Ok(false)
+        Ok(None)
     }
 }
 
-fn has(path: &Path, content: &Content) -> io::Result<bool> {
-    Ok(match content {
+fn has(path: &Path, sent: &Entry) -> io::Result<bool> {
+    let is_like =
+        |own: fs::Metadata, size| own.is_file() && own.len() == size && own.mode() & 0o777 == sent.mode & 0o777;
+    Ok(match &sent.content {
         Content::Directory => path.is_dir(),
         Content::Link(target) => fs::read_link(path).is_ok_and(|own| own.as_os_str().as_bytes() == target),
-        Content::File { size, .. } if !fs::metadata(path).is_ok_and(|own| own.is_file() && own.len() == *size) => false,
+        Content::File { size, .. } if !fs::metadata(path).is_ok_and(|own| is_like(own, *size)) => false,
         Content::File { digest, .. } => {
             let mut reader = DigestReader::new(File::open(path)?);
             io::copy(&mut reader, &mut io::sink())?;
@@ -100,7 +107,7 @@ fn has(path: &Path, content: &Content) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use skep_proto::digest::Digest;
-    use skep_proto::model::sent_files::{Entry, Tracking};
+    use skep_proto::model::sent_files::Tracking;
 
     use super::*;
 
@@ -113,12 +120,15 @@ mod tests {
         let sent = Listing([(Vec::new(), entry(Content::Directory)), (b"site".to_vec(), entry(file))].into());
         let after = |name: &str, text: &str| {
             fs::write(project.path().join(name), text).unwrap();
-            original.differs(&sent).unwrap()
+            fs::set_permissions(project.path().join(name), std::os::unix::fs::PermissionsExt::from_mode(0o644))
+                .unwrap();
+            original.edited(&sent).unwrap().is_some()
         };
         fs::create_dir(&original.root).unwrap();
-        assert!(original.differs(&sent).unwrap());
+        assert_eq!(original.edited(&sent).unwrap(), Some(original.root.join("site")));
         assert!(after("conf/site", "shut"));
         assert!(!after("conf/site", "open"));
+        assert!(!after("conf/.site.swp", ""));
         assert!(after("conf/notes", ""));
         assert!(!after(IGNORE_FILE, "conf/notes"));
     }

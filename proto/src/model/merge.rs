@@ -52,7 +52,7 @@ macro_rules! merge {
 merge! {
     TaskSpec {
         force_update, pre_deploy, restarts_in_place;
-        containers: containers, resources: Merge::merge, restart: optional, placement: Merge::merge, networks: items,
+        containers: first_and_others, resources: Merge::merge, restart: optional, placement: Merge::merge, networks: items,
         log_driver: optional
     }
     ContainerSpec {
@@ -173,7 +173,7 @@ fn items<T: Item>(own: &mut Vec<T>, from: &[T], to: &[T]) {
 }
 
 /// Docker's clients change only the first container of a pod, so the others are one field.
-fn containers(own: &mut Vec<ContainerSpec>, from: &[ContainerSpec], to: &[ContainerSpec]) {
+fn first_and_others(own: &mut Vec<ContainerSpec>, from: &[ContainerSpec], to: &[ContainerSpec]) {
     let (Some(first), [from, before @ ..], [to, after @ ..]) = (own.first_mut(), from, to) else { return };
     first.merge(from, to);
     if before != after {

@@ -56,7 +56,7 @@ pub struct Survey {
     /// Without files above [`MAX_COMPARED_BYTES`].
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub digests: BTreeMap<String, Digest>,
-    /// The relative paths among [`SurveyQuery::originals`] that differ from what was sent.
+    /// For each of [`SurveyQuery::originals`] that differs from what was sent, the path of a file that does.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub edited: BTreeSet<String>,
     pub volumes: BTreeMap<String, FoundVolume>,

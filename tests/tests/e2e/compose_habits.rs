@@ -243,7 +243,7 @@ fn an_edit_that_would_not_arrive_fails_the_restart_or_the_apply() {
     compose(&lab, server, "restart web").unwrap();
     fs::write(server.join("conf/site"), "shut").unwrap();
     let refusal = compose(&lab, server, "restart web").unwrap_err();
-    assert!(refusal.contains("a copy of ./conf, which lacks your edit: `skep apply` sends it"), "{refusal}");
+    assert!(refusal.contains("/conf/site on m1: `skep apply` in that project directory"), "{refusal}");
     skep(server, "apply --wait=ready").unwrap();
     compose(&lab, server, "restart web").unwrap();
     assert_eq!(compose(&lab, server, "exec -T web cat /conf/site").unwrap(), "shut");
@@ -254,6 +254,7 @@ fn an_edit_that_would_not_arrive_fails_the_restart_or_the_apply() {
     fs::write(laptop.join("app/site"), "shut").unwrap();
     let loss = skep(laptop, "apply --wait=ready").unwrap_err();
     assert!(loss.contains("`skep stack files put ./app/site ./app/site`"), "{loss}");
+    assert!(skep(laptop, "apply --import ./app").unwrap_err().contains("./app/site would not arrive"));
     skep(laptop, "stack files put ./app/site ./app/site").unwrap();
     skep(laptop, "apply --wait=ready").unwrap();
     assert_eq!(skep(laptop, "service exec app cat /app/site").unwrap(), "shut");

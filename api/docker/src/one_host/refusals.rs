@@ -66,17 +66,19 @@ fn of_stop(service: &str) -> String {
 /// With Docker, a restart brings the edit of a mounted file. A task on another node than the original has a copy.
 async fn of_edits(app: &App, service: &Service, task: &Task) -> Option<String> {
     let copies = service.spec.mounts().filter_map(|mount| mount.volume.as_ref()?.files.as_deref());
-    let mut edited = Vec::new();
+    let (state, mut edited) = (app.control().ok()?.state(), Vec::new());
     for files in copies.filter(|files| files.node != task.node) {
         let query = SurveyQuery { originals: vec![files.clone()], ..SurveyQuery::default() };
         let found = app.backend.survey(files.node.into_iter().collect(), &query).await;
-        edited.extend(found.into_values().flat_map(|survey| survey.edited));
+        let Some(node) = files.node.and_then(|id| state.node(id)) else { continue };
+        let node = &node.description.hostname;
+        edited.extend(found.into_values().flat_map(|survey| survey.edited).map(|file| format!("{file} on {node}")));
     }
     let (name, paths) = (&service.spec.annotations.name, edited.join(", "));
     (!edited.is_empty()).then(|| {
         format!(
-            "{name} runs on another node with a copy of {paths}, which lacks your edit: `skep apply` sends it, and \
-             starts the service with it"
+            "{name} runs on another node, with a copy that lacks the edit of {paths}: `skep apply` in that project \
+             directory sends it, and starts the service with it"
         )
     })
 }

@@ -294,3 +294,16 @@ fn a_rollback_starts_what_was_stopped() {
     let back = Wanted { is_rollback: true, checkout: None, ..first };
     assert_eq!(written(&plan(&back, &observed, PRUNE))["TaskTemplate"]["ForceUpdate"], 1);
 }
+
+/// The decimal ones are as `docker compose config` 2.40 shows them.
+#[test]
+fn a_bare_mode_is_decimal_unless_it_is_a_usual_octal_one() {
+    let modes = [("256", 0o400), ("292", 0o444), ("420", 0o644), ("0420", 0o420), ("'420'", 0o420), ("600", 0o600)];
+    for (written, expected) in modes {
+        let text = format!(
+            "services: {{a: {{image: a, configs: [{{source: c, mode: {written}}}]}}}}\nconfigs: {{c: {{content: x}}}}"
+        );
+        let spec = &wanted(&text).services["demo_a"];
+        assert_eq!(spec.task.containers[0].configs[0].file.as_ref().unwrap().mode, expected, "{written}");
+    }
+}

@@ -123,11 +123,16 @@ impl<'a> Files<'a> {
     }
 }
 
-/// A mode is octal, like in YAML 1.1: `0440`, `"0440"`, `0o440`.
+/// `0440`, `"0440"` and `0o440` are octal. Docker reads a bare number as decimal, and `docker stack config` writes it so.
+/// But people mean `mode: 600` as octal, so that reading counts if the owner can read, and nobody can do more.
 fn mode(node: &Node, problems: &mut Problems) -> u32 {
     let written = text(node, "mode", problems);
     let digits = written.strip_prefix("0o").unwrap_or(&written);
-    u32::from_str_radix(digits, 8).ok().filter(|mode| *mode <= 0o7777).unwrap_or_else(|| {
+    let is_bare = !written.starts_with('0') && !matches!(node.value, crate::yaml::Value::Scalar { quoted: true, .. });
+    let is_usual = |mode: &u32| mode & 0o400 != 0 && ((mode >> 3) | mode) & 7 & !(mode >> 6) == 0;
+    let octal = u32::from_str_radix(digits, 8).ok();
+    let mode = if is_bare { octal.filter(is_usual).or_else(|| written.parse().ok()) } else { octal };
+    mode.filter(|mode| *mode <= 0o7777).unwrap_or_else(|| {
         problems.add(node.location, format!("a mode is octal, like 0440, not {written:?}"));
         0
     })

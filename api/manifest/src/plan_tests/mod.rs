@@ -161,7 +161,7 @@ fn a_stack_of_another_client_can_be_applied() {
 
     let (_, observed) = applied("services: {web: {image: nginx, platform: linux/amd64}}\n");
     let change = plan(&wanted("services: {web: {image: nginx}}\n"), &observed, PRUNE);
-    assert!(change.to_string().contains("Placement.Platforms"), "what the files had goes with them: {change}");
+    assert!(change.to_string().contains("placement.platforms"), "what the files had goes with them: {change}");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn changed_content_creates_a_config_and_keeps_the_old_one_while_a_revision_needs
     let rolled = plan(&second, &observed, PRUNE);
     assert_eq!(
         rolled.to_string(),
-        "+ create config demo_conf-2\n~ change service demo_web\n    Configs./conf.ConfigName: demo_conf -> demo_conf-2\nstack demo: 1 to create, 1 to change\n"
+        "+ create config demo_conf-2\n~ change service demo_web\n    config /conf: demo_conf -> demo_conf-2\nstack demo: 1 to create, 1 to change\n"
     );
     let mut observed = carried_out(&rolled, &second, observed);
     assert!(plan(&second, &observed, PRUNE).is_empty());
@@ -185,7 +185,7 @@ fn changed_content_creates_a_config_and_keeps_the_old_one_while_a_revision_needs
     observed.files[0].same_as = Some("demo_conf".into());
     observed.files[1].same_as = None;
     let back = plan(&wanted(&text("a")), &observed, How::default());
-    assert!(back.to_string().contains("ConfigName: demo_conf-2 -> demo_conf\n"), "{back}");
+    assert!(back.to_string().contains("config /conf: demo_conf-2 -> demo_conf\n"), "{back}");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn a_stack_of_another_client_keeps_its_tasks() {
     // After an apply, the field belongs to the files.
     observed.lacks_folder.clear();
     observed.last = Some(wanted("services: {web: {image: x, volumes: ['/srv:/srv']}}\n"));
-    assert!(plan(&same, &observed, PRUNE).to_string().contains("Aliases"));
+    assert!(plan(&same, &observed, PRUNE).to_string().contains("aliases"));
 }
 
 #[test]

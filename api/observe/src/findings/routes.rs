@@ -7,7 +7,7 @@ use skep_proto::model::{ServiceMode, route};
 use skep_proto::quantity::count;
 
 use super::outage::is_absent;
-use super::services::{explains_outage, has_other_task_spec, rollback};
+use super::services::{explains_outage, has_other_task_spec, rollback, rollback_of_release};
 use crate::overview::{Overview, ServiceOverview};
 
 /// Fewer failures may be one client with one bad request.
@@ -25,7 +25,7 @@ pub fn addresses(service: &ServiceOverview) -> Vec<String> {
 pub fn find(overview: &Overview, of_services: &[Finding]) -> Vec<Finding> {
     let of_route = |status: &RouteStatus| {
         let service = overview.service(&status.service)?;
-        let finding = failing(service, status);
+        let finding = failing(overview, service, status);
         let is_explained = is_absent(overview, service)
             && of_services.iter().any(|one| one.subject == finding.subject && explains_outage(&one.code));
         (!is_explained).then_some(finding)
@@ -38,11 +38,16 @@ fn fails(status: &RouteStatus) -> bool {
     failures >= MIN_FAILURES && failures.saturating_mul(100) >= requests.saturating_mul(MIN_PERCENT)
 }
 
-fn failing(service: &ServiceOverview, status: &RouteStatus) -> Finding {
+fn failing(overview: &Overview, service: &ServiceOverview, status: &RouteStatus) -> Finding {
     let (name, recent) = (service.name(), &status.traffic.recent);
     let requests = count(usize::try_from(recent.requests()).unwrap_or(usize::MAX), "recent request");
     let mut advice = vec![Advice::logs(name), Advice::command("See all routes", "skep route ls")];
-    advice.extend(has_other_task_spec(service).then(|| rollback(name)));
+    // Of the releases of a Compose file, only a rollback cannot be undone. The recent errors may be from before it.
+    let is_rolled_back = service.service.spec.task.restarts_in_place
+        && overview.releases.get(service.stack()).is_some_and(|(_, last)| !last.can_undo);
+    if has_other_task_spec(service) && !is_rolled_back {
+        advice.push(rollback_of_release(overview, service).unwrap_or_else(|| rollback(name)));
+    }
     let (outcome, cause) = if service.service.spec.mode == (ServiceMode::Replicated { replicas: 0 }) {
         (Outcome::Warning, "The service is scaled to 0.".to_owned())
     } else {

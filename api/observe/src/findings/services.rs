@@ -235,9 +235,12 @@ fn span(now: Timestamp, first: Timestamp) -> String {
     }
 }
 
-/// Whether a rollback would change the tasks.
+/// Whether a rollback would change the tasks. After a rollback it would only bring back what the user has just left.
 pub fn has_other_task_spec(service: &ServiceOverview) -> bool {
-    service.service.previous.as_ref().is_some_and(|previous| previous.spec.task != service.service.spec.task)
+    use UpdateState::{RollbackCompleted, RollbackStarted};
+    let skep_proto::model::Service { spec, previous, update_status, .. } = &*service.service;
+    previous.as_ref().is_some_and(|previous| previous.spec.task != spec.task)
+        && !update_status.as_ref().is_some_and(|status| matches!(status.state, RollbackStarted | RollbackCompleted))
 }
 
 /// Whether the managers roll back a failed update. Who did it by hand knows of it.
@@ -245,6 +248,14 @@ fn rolls_back_by_itself(service: &ServiceOverview) -> bool {
     let previous = service.service.previous.as_ref().map(|previous| &previous.spec);
     let mut updates = previous.into_iter().chain([&service.service.spec]).filter_map(|spec| spec.update.as_ref());
     updates.any(|update| update.failure_action == FailureAction::Rollback)
+}
+
+/// The rollback of one service is a manual change, which an apply of the same files would keep without failing.
+pub fn rollback_of_release(overview: &Overview, service: &ServiceOverview) -> Option<Advice> {
+    let (_, release) = overview.releases.get(service.stack())?;
+    let command = format!("skep stack rollback {}", quote(service.stack()));
+    (release.revision > 1 && release.state.failure()?.service == service.name())
+        .then(|| Advice::command("Roll the stack back to its previous release", command))
 }
 
 fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
@@ -263,22 +274,27 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
         | UpdateState::RollbackStarted
         | UpdateState::RollbackCompleted => return None,
     };
+    let is_for_answers = service.service.spec.is_judged_by_answers()
+        && update.state != UpdateState::RollbackPaused
+        && newest_failure(service).is_none();
     let failure = newest_failure(service);
     let failure = failure.map(|task| format!(": {}", summary(task))).unwrap_or_default();
     let (problem, advice) = if outcome == Outcome::Failed {
-        (format!("The {what} {name} is paused{failure}"), rollback(name))
+        (
+            format!("The {what} {name} is paused{failure}"),
+            rollback_of_release(overview, service).unwrap_or_else(|| rollback(name)),
+        )
+    } else if is_for_answers {
+        (format!("{name} was rolled back"), Advice::logs(name))
     } else {
         let inspect = format!("skep service ps --no-trunc {}", quote(name));
         (format!("{name} was rolled back{failure}"), Advice::command("See the errors of the new tasks", inspect))
     };
-    // An update that is paused for the answers of a site has no failed task, and its message has the reason.
-    let is_for_answers = update.state == UpdateState::Paused
-        && service.service.spec.is_judged_by_answers()
-        && failures(service).all(|task| task.status.at < update.started_at);
-    let cause = if is_for_answers {
-        format!("The new version keeps running, although {}.", update.message)
-    } else {
-        "A task with the new configuration failed, so the others keep the old one.".to_owned()
+    // An update that fails for the answers of a site has no failed task, and its message has the reason.
+    let cause = match update.state {
+        UpdateState::Paused if is_for_answers => format!("The new version keeps running, although {}.", update.message),
+        _ if is_for_answers => format!("The old version runs again: {}.", update.message),
+        _ => "A task with the new configuration failed, so the others keep the old one.".to_owned(),
     };
     Some(Finding {
         outcome,
@@ -349,6 +365,17 @@ mod tests {
         let found = only(&world);
         assert_eq!(found.problem, "cache: the image cache:8 cannot be pulled");
         assert_eq!(found.advice[0].command, "skep service rollback cache");
+    }
+
+    #[test]
+    fn a_second_rollback_is_not_advised() {
+        let mut world = World::new(&["m1"]);
+        let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
+        let (state, started_at) = (UpdateState::RollbackCompleted, Timestamp(0));
+        cache.with(|s| {
+            s.update_status = Some(UpdateStatus { state, started_at, completed_at: None, message: String::new() })
+        });
+        assert!(!has_other_task_spec(&world.overview().services[0]));
     }
 
     #[test]

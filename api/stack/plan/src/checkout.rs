@@ -77,9 +77,11 @@ pub struct Digests {
 }
 
 impl Digests {
-    /// The files that differ from those of `earlier`, each with its content now, or `None` if it was deleted.
+    /// The files that differ from those of `earlier`, each with its content now, or `None` if it was deleted. Only git
+    /// tells a new or a deleted file from the data that one checkout has and another lacks.
     pub fn edits<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = (&'a String, Option<Digest>)> {
-        let written = self.files.iter().filter(|(name, digest)| earlier.files.get(*name) != Some(digest));
+        let is_written = |name: &String, digest| earlier.files.get(name).map_or(self.are_tracked, |old| old != digest);
+        let written = self.files.iter().filter(move |(name, digest)| is_written(name, *digest));
         let shows_deletions = self.are_tracked && earlier.are_tracked;
         let deleted = earlier.files.keys().filter(move |name| shows_deletions && !self.files.contains_key(*name));
         written.map(|(name, digest)| (name, Some(*digest))).chain(deleted.map(|name| (name, None)))

@@ -162,7 +162,8 @@ fn whole_item(field: &Field, all: &[Field]) -> Option<(String, bool)> {
 }
 
 fn is_of_pod(step: &Step) -> bool {
-    matches!(step, Step::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
+    matches!(step, Step::SetNamespace { .. })
+        || matches!(step, Step::ChangeService { spec, .. } if spec.dialect() == skep_proto::model::Dialect::Kubernetes)
 }
 
 /// Without the records of skep, and without the label that only repeats the image.
@@ -175,12 +176,14 @@ fn said(fields: &[Field]) -> impl Iterator<Item = &Field> {
 
 /// The old and the new value. Text with an arrow of its own, as in a route, is quoted.
 fn sides(field: &Field) -> (String, String) {
-    let is_duration = field.path.last().is_some_and(|key| DURATION_KEYS.contains(&key.as_str()));
+    let key = field.path.last().map_or("", String::as_str);
     let side = |value: Option<&Value>| match (value, value.and_then(Value::as_u64)) {
-        (_, Some(nanos)) if is_duration => format_duration(Duration::from_nanos(nanos)),
-        (_, Some(size)) if field.path.last().is_some_and(|key| key == "MemoryBytes") => bytes(size),
-        (_, Some(nanos)) if field.path.last().is_some_and(|key| key == "NanoCPUs") => cpus(nanos.cast_signed()),
-        (Some(Value::String(image)), _) if field.path.last().is_some_and(|key| key == "Image") => short_image(image),
+        (_, Some(nanos)) if DURATION_KEYS.contains(&key) => format_duration(Duration::from_nanos(nanos)),
+        (_, Some(size)) if key.ends_with("Bytes") && size.is_multiple_of(1 << 30) => bytes(size),
+        (_, Some(size)) if key.ends_with("Bytes") && size.is_multiple_of(1 << 20) => format!("{} MiB", size >> 20),
+        (_, Some(mode)) if key == "Mode" => format!("{mode:04o}"),
+        (_, Some(nanos)) if key == "NanoCPUs" => cpus(nanos.cast_signed()),
+        (Some(Value::String(image)), _) if key == "Image" => short_image(image),
         (Some(Value::String(text)), _) if text.contains("->") => format!("\"{text}\""),
         _ => value_shown(value),
     };
@@ -291,6 +294,12 @@ mod tests {
         assert_eq!(line(source, "a".into(), "b".into()), "mount /data, Source: a -> b");
         let limit = "TaskTemplate Resources Limits MemoryBytes";
         assert_eq!(line(limit, (64 << 20).into(), (1 << 30).into()), "resources.limits.memory: 64 MiB -> 1 GiB");
+        assert_eq!(
+            line(limit, (1100 << 20).into(), (1120 << 20).into()),
+            "resources.limits.memory: 1100 MiB -> 1120 MiB"
+        );
+        let mode = "TaskTemplate ContainerSpec Secrets key File Mode";
+        assert_eq!(line(mode, 292.into(), 256.into()), "secret key, mode: 0444 -> 0400");
         let share = "TaskTemplate Resources Limits NanoCPUs";
         assert_eq!(line(share, 500_000_000.into(), 2_000_000_000.into()), "resources.limits.cpus: 0.5 -> 2");
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
 use skep_plan::checkout::Digests;
-use skep_plan::{Loss, Wanted};
+use skep_plan::{Loss, Wanted, listed};
 use skep_proto::command_line::quote;
 use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
@@ -55,8 +55,14 @@ pub async fn compare(
         let query = SurveyQuery { paths: files.clone(), digests: files, ..SurveyQuery::default() };
         let found = surveys.survey(own.nodes.iter().copied().collect(), &query).await;
         losses.extend(found.iter().find_map(|(node, survey)| {
-            let lacking = Vec::from_iter(edits.iter().filter(|edit| lacks(survey, &own.source, edit)));
-            loss(&own, &lacking, &state.node(*node)?.description.hostname)
+            // Without git, a file of a folder that containers have rewritten is data.
+            let is_data = |(name, _): &Edit| {
+                let present = survey.digests.get(&format!("{}{name}", own.source));
+                !own.digests.are_tracked && !name.is_empty() && present != earlier.files.get(name)
+            };
+            let lacking =
+                Vec::from_iter(edits.iter().filter(|edit| lacks(survey, &own.source, edit) && !is_data(edit)));
+            loss(&own, &lacking, survey, &state.node(*node)?.description.hostname)
         }));
     }
     losses
@@ -69,20 +75,20 @@ fn lacks(survey: &Survey, source: &str, (name, digest): &Edit) -> bool {
         || survey.digests.get(&file).is_some_and(|its| Some(*its) != *digest)
 }
 
-fn loss(own: &NodePath, edits: &[&Edit], node: &str) -> Option<Loss> {
-    let (NodePath { path, service, source, .. }, (name, digest)) = (own, edits.first()?);
-    let file = format!("{path}{name}");
-    let (what, way_out) = match (edits.len(), digest) {
-        (1, Some(_)) => {
-            (format!("your edit of {file}"), format!("copy it with `skep stack files put {0} {0}`", quote(&file)))
-        }
-        (1, None) => (format!("your deletion of {file}"), "delete it there".to_owned()),
-        (count, _) => (format!("your changes of {file} and {} more", count - 1), "make them there".to_owned()),
+fn loss(own: &NodePath, edits: &[&Edit], survey: &Survey, node: &str) -> Option<Loss> {
+    let NodePath { path, service, source, .. } = own;
+    let is_there = |name: &str| survey.paths.contains_key(&format!("{source}{name}"));
+    let files = Vec::from_iter(edits.iter().map(|(name, _)| format!("{path}{name}")));
+    let way_out = match edits {
+        [] => return None,
+        [(name, Some(_))] if is_there(name) => format!("copy it with `skep stack files put {0} {0}`", quote(&files[0])),
+        _ => "make the change there".to_owned(),
     };
+    let local = if own.digests.are_tracked { "" } else { "; name files of a local run in .skepignore" };
     let text = format!(
-        "{what} would not arrive, because {path} is {source} on {node}: {way_out}, or have applies send it with \
-         `--import {}`",
-        quote(path)
+        "your change of {} would not arrive, because {path} is {source} on {node}: {way_out}, and restart {service} if \
+         it reads its files only once{local}",
+        listed(&files, "and")
     );
     Some(Loss { name: path.clone(), text, about: service.clone() })
 }

@@ -51,6 +51,8 @@ impl Project<'_> {
         let all = trees.clone();
         trees.retain(|root, _| is_apart(&all, root));
         self.folders = folders(&trees);
+        // An import takes the files of the node, and so does not bring an edit either.
+        let own = trees.clone();
         self.import(&uses, &mut trees);
         self.note_unsent(&uses, &trees);
         if !is_one_project {
@@ -70,7 +72,7 @@ impl Project<'_> {
             }
         }
         self.folders = folders(&trees);
-        self.list_node_paths(&uses, &trees);
+        self.list_node_paths(&uses, &trees.clone().into_iter().chain(own).collect());
         (0..self.members.len()).for_each(|member| self.rewrite(member, &trees));
     }
 
@@ -199,7 +201,7 @@ impl Project<'_> {
             } else if self.copies.contains_key(&name) {
                 self.refuse(user, format!("--import {path}: the volume {name} exists already: remove it first"));
             }
-            self.result.notes.push(format!("{root}: the volume {name} takes over a copy of {source}, which stays"));
+            self.result.notes.push(format!("{root}: the volume {name} takes over a copy of {source}, which stays; a later `--send-files {root}` sends it your changes"));
             trees.insert(root, Place::Volume { name, import: source });
         }
     }

@@ -30,11 +30,14 @@ const FEWEST_FAILURES: u64 = 5;
 /// By how much the share of errors must have risen. Errors come in bursts, which an interval of confidence ignores.
 const MARGIN: f64 = 0.05;
 
-/// What the leader remembers of the last update of a service. A new leader does not know the requests before it, and
-/// judges only pages.
+/// A leader that was elected during an update does not know the requests before it, and assumes these.
+const ASSUMED: Tally = Tally { requests: 1000, failures: 100 };
+
+/// What the leader remembers of the last update of a service.
 pub struct Watch {
     version: u64,
-    before: Tally,
+    /// `None` if another leader has begun the update.
+    before: Option<Tally>,
     /// The total of the service's requests when the new tasks began to count.
     mark: Option<Tally>,
     rolled_back_at: Option<Timestamp>,
@@ -57,10 +60,18 @@ pub fn is_watched(service: &Service) -> bool {
 pub fn judge(input: &Input<'_>, watch: &mut Option<Watch>) -> Option<Service> {
     let Input { state, service, measured, now, .. } = *input;
     let new = |before| Watch { version: service.spec_version, before, mark: None, rolled_back_at: None };
+    let is_inherited = service.update_status.as_ref().is_some_and(|status| now > status.started_at.after(INTERVAL));
     let known = match watch.take() {
         Some(known) if known.version == service.spec_version => known,
-        Some(earlier) if earlier.is_needed(now) && earlier.before.requests >= ENOUGH => new(earlier.before),
-        Some(_) | None => new(measured.recent(now)),
+        Some(earlier) if earlier.is_needed(now) && earlier.before.is_some_and(|before| before.requests >= ENOUGH) => {
+            new(earlier.before)
+        }
+        None if is_inherited => {
+            *watch = Some(new(None));
+            let text = "the update is watched longer, because another manager leads".to_owned();
+            return Some(Service { decision: Some(Decision { at: now, text }), ..service.clone() });
+        }
+        Some(_) | None => new(Some(measured.recent(now))),
     };
     let watch = watch.insert(known);
     let why = bad_page(input).or_else(|| more_errors(input, watch))?;
@@ -105,13 +116,15 @@ fn more_errors(input: &Input<'_>, watch: &mut Watch) -> Option<String> {
         .any(|row| row.spec_version == service.spec_version && now > Timestamp(row.updated_ms).after(INTERVAL));
     let mark = watch.mark.or(serves.then_some(total))?;
     watch.mark = Some(mark);
-    let (old, new) = (watch.before, total.since(mark));
-    (service.canary.is_none() && is_clearly_worse(old, new)).then(|| {
-        format!(
-            "{} of {} requests have failed, and before it {} of {}",
-            new.failures, new.requests, old.failures, old.requests
-        )
-    })
+    let new = total.since(mark);
+    if service.canary.is_some() || !is_clearly_worse(watch.before.unwrap_or(ASSUMED), new) {
+        return None;
+    }
+    let before = match watch.before {
+        Some(old) => format!("before it {} of {}", old.failures, old.requests),
+        None => "the new leader does not know how many did before".to_owned(),
+    };
+    Some(format!("{} of {} requests have failed, and {before}", new.failures, new.requests))
 }
 
 pub(super) fn is_clearly_worse(old: Tally, new: Tally) -> bool {

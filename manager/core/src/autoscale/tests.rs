@@ -383,3 +383,18 @@ fn errors_beside_a_database_that_starts_are_judged_once_it_has_had_its_time() {
     site.visit(30, |image| if image == "bad" { 7 } else { 0 });
     assert_ne!(site.service().spec.task.containers[0].image, "bad");
 }
+
+#[test]
+fn a_new_leader_watches_an_update_again_and_fails_it_for_many_errors() {
+    for (failures, stays) in [(1, true), (10, false)] {
+        let mut site = Site::applied();
+        let mut spec = site.service().spec.clone();
+        spec.task.containers[0].image = "new".into();
+        site.world.execute(Step::UpdateService(site.id, site.service().meta.version, spec).into()).unwrap();
+        site.visit(8, |_| 0);
+        site.planner = Autoscaler::new(Arc::default());
+        site.plan();
+        site.visit(20, |image| if image == "new" { failures } else { 0 });
+        assert_eq!(site.service().spec.task.containers[0].image == "new", stays, "{failures}");
+    }
+}

@@ -30,7 +30,7 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
             Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => PathKind::Directory,
             Err(_) => PathKind::Missing,
         };
-        path.digests = digests::of(Path::new(&path.absolute));
+        path.digests = digests::of(Path::new(&path.absolute), Path::new(&checkout.directory));
         path.is_large = checkout.identity.is_some() && is_large(Path::new(&path.absolute));
     }
     imports.iter().try_for_each(|given| add_import(checkout, given).with_context(|| format!("--import {given}")))

@@ -7,7 +7,10 @@ use std::path::{Path, PathBuf};
 
 use skep_plan::checkout::Digests;
 use skep_proto::digest::Digest;
+use skep_proto::model::sent_files::join;
 use skep_proto::model::survey::MAX_COMPARED_BYTES;
+
+use super::Source;
 
 /// Each apply reads these files, and each revision stores their digests.
 const MAX_TRACKED: usize = 2000;
@@ -15,21 +18,28 @@ const MAX_BYTES: u64 = 16 << 20;
 /// Outside a repository, a folder with more entries is taken for data.
 const MAX_UNTRACKED: usize = 100;
 
-/// In a repository those are the tracked files, and elsewhere all files of a small folder.
-pub fn of(root: &Path) -> Option<Digests> {
+/// In a repository those are the tracked files, and elsewhere the files of a small folder that are not ignored.
+pub fn of(root: &Path, project: &Path) -> Option<Digests> {
     if root.is_file() {
         return read(root, vec![root.canonicalize().ok()?], false);
     }
     match super::tracking::tracked(root) {
         Some(names) if names.len() > MAX_TRACKED => None,
         Some(names) => read(root, names.iter().map(|name| root.join(OsStr::from_bytes(name))).collect(), true),
-        None => read(root, walk(root, MAX_UNTRACKED)?, false),
+        None => {
+            let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
+            let (ignore, prefix, _) = source.ignore().ok()?;
+            let is_ignored = |path: &PathBuf| {
+                ignore.excludes(&join(prefix, path.strip_prefix(root).unwrap_or(path).as_os_str().as_bytes()))
+            };
+            read(root, walk(root, MAX_UNTRACKED)?.into_iter().filter(|path| !is_ignored(path)).collect(), false)
+        }
     }
 }
 
 /// For a checkout that has only what git tracks.
 pub fn of_commit(root: &Path) -> Option<Digests> {
-    if root.is_dir() { read(root, walk(root, MAX_TRACKED)?, true) } else { of(root) }
+    if root.is_dir() { read(root, walk(root, MAX_TRACKED)?, true) } else { of(root, root) }
 }
 
 fn walk(root: &Path, limit: usize) -> Option<Vec<PathBuf>> {
@@ -46,14 +56,15 @@ fn walk(root: &Path, limit: usize) -> Option<Vec<PathBuf>> {
     Some(found)
 }
 
-/// Leaves out links, large files, and files that this user cannot read.
+/// Leaves out links. A file that is large, or that this user cannot read, is known by its size.
 fn read(root: &Path, paths: Vec<PathBuf>, are_tracked: bool) -> Option<Digests> {
     let (mut digests, mut bytes) = (Digests { are_tracked, ..Digests::default() }, 0);
     for path in paths {
-        if !fs::symlink_metadata(&path).is_ok_and(|found| found.is_file() && found.len() <= MAX_COMPARED_BYTES) {
+        let Some(size) = fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file).map(|found| found.len()) else {
             continue;
-        }
-        let Ok(content) = fs::read(&path) else { continue };
+        };
+        let content = if size <= MAX_COMPARED_BYTES { fs::read(&path).ok() } else { None };
+        let content = content.unwrap_or_else(|| size.to_be_bytes().into());
         bytes += content.len() as u64;
         if bytes > MAX_BYTES {
             return None;
@@ -74,13 +85,17 @@ mod tests {
     fn in_a_repository_only_tracked_files_count_and_elsewhere_only_small_folders() {
         let folder = tempfile::tempdir().unwrap();
         let (root, write) = (folder.path(), |name: &str| fs::write(folder.path().join(name), name).unwrap());
-        let names = |path: &Path| of(path).map(|found| (Vec::from_iter(found.files.into_keys()), found.are_tracked));
+        let names =
+            |path: &Path| of(path, root).map(|found| (Vec::from_iter(found.files.into_keys()), found.are_tracked));
         fs::create_dir(root.join("sites")).unwrap();
         ["a.conf", "sites/b.conf"].into_iter().for_each(write);
         std::os::unix::fs::symlink("/etc/passwd", root.join("link")).unwrap();
         assert_eq!(names(root), Some((vec!["/a.conf".into(), "/sites/b.conf".into()], false)));
         assert_eq!(names(&root.join("a.conf")), Some((vec![String::new()], false)));
         assert_eq!(names(&root.join("missing")), None);
+
+        fs::write(root.join(".skepignore"), "sites\n.skepignore").unwrap();
+        assert_eq!(names(root), Some((vec!["/a.conf".into()], false)));
 
         (0..MAX_UNTRACKED).for_each(|number| write(&format!("table-{number}")));
         assert_eq!(names(root), None);

@@ -56,6 +56,9 @@ impl FileFlags {
         if let Some(path) = send.intersection(&keep).next() {
             bail!("--send-files and --keep-data both name {path}: choose one");
         }
+        if let Some(path) = send.iter().find(|path| checkout.is_some_and(|own| own.imports.contains(*path))) {
+            bail!("--import takes the node's files of {path}: use --send-files in the next apply");
+        }
         Ok(Offers { send, keep, keep_files: find(&self.keep_files)?, paths: BTreeMap::new() })
     }
 }

@@ -78,7 +78,7 @@ impl Source {
     }
 
     /// The patterns, and the root's path as they see it. A folder outside the project has its own.
-    fn ignore(&self) -> anyhow::Result<(Ignore, &[u8], PathBuf)> {
+    pub(super) fn ignore(&self) -> anyhow::Result<(Ignore, &[u8], PathBuf)> {
         let inside = self.root.strip_prefix(&self.project).ok();
         let file = if inside.is_some() { &self.project } else { &self.root }.join(IGNORE_FILE);
         let text = match fs::read(&file) {
