@@ -78,7 +78,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
     project.write("key", "two");
     project.write("stack.yml", &stack("second", 1, other));
     let said = project.apply(&file, &[]).unwrap();
-    for line in ["+ create config demo_conf-2", "+ create secret demo_key-2", "ConfigName: demo_conf -> demo_conf-2"] {
+    for line in ["+ create config demo_conf-2", "+ create secret demo_key-2", "config /c: demo_conf -> demo_conf-2"] {
         assert!(said.contains(line), "{line}: {said}");
     }
     assert_eq!(project.configs(), ["demo_conf", "demo_conf-2"]);
@@ -97,7 +97,7 @@ fn a_stack_is_planned_applied_changed_by_hand_rolled_back_and_pruned() {
 
     // Roll back to the first revision with its files, and prune objects that are no longer wanted.
     let said = project.skep(&["stack", "rollback", "-d", "demo", "1"]).unwrap();
-    assert!(said.contains("ConfigName: demo_conf-2 -> demo_conf\n"), "{said}");
+    assert!(said.contains("config /c: demo_conf-2 -> demo_conf\n"), "{said}");
     let container = &project.spec("demo_web")["Spec"]["TaskTemplate"]["ContainerSpec"];
     assert_eq!(
         (&container["Configs"][0]["ConfigName"], &container["Secrets"][0]["SecretName"]),

@@ -92,7 +92,7 @@ impl Case {
         answers(&stack);
         let said = lab.skep("m1", &[&["stack", "diff", "--stack", &stack][..], &self.flags("-f")].concat()).unwrap();
         // Only `skep apply` records where the storage is, and `container_name`. Neither replaces a task.
-        let harmless = ["~ change service ", "    label skep.container-name: ", "note: ", "stack "];
+        let harmless = ["~ change service ", "    container_name: ", "note: ", "stack "];
         let is_same = said.lines().all(|line| harmless.iter().any(|start| line.starts_with(start)));
         assert!(is_same, "both clients make the same of {}: {said}", self.name);
         lab.docker("m1", &format!("stack rm {stack}")).unwrap();

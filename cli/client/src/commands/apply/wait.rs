@@ -204,7 +204,8 @@ async fn advice(client: &Client, name: &str) -> anyhow::Result<String> {
     let top: Top = client.clone().with_version(None).get("/skep/top").await?;
     let subject = Subject::Service(name.to_owned());
     let advice = top.findings.into_iter().filter(|finding| finding.subject == subject).flat_map(|f| f.advice);
-    let with_command = advice.filter(|advice| !advice.command.is_empty());
+    let mut said = std::collections::BTreeSet::new();
+    let with_command = advice.filter(|advice| !advice.command.is_empty() && said.insert(advice.command.clone()));
     Ok(with_command.map(|advice| format!("\n  {}: {}", advice.text, advice.command)).collect())
 }
 
