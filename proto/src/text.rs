@@ -57,6 +57,19 @@ pub fn escaped(text: &str) -> String {
     out
 }
 
+/// Joins names: `a`, `a or b`, `a, b or c`, `a, b and 20 more`.
+pub fn listed(names: &[String], word: &str) -> String {
+    const MAX_NAMES: usize = 8;
+    match names {
+        [] => String::new(),
+        [name] => name.clone(),
+        names if names.len() > MAX_NAMES => {
+            format!("{} and {} more", names[..MAX_NAMES].join(", "), names.len() - MAX_NAMES)
+        }
+        [names @ .., last] => format!("{} {word} {last}", names.join(", ")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

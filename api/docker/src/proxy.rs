@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! client -> middleware: does this node's engine know it? -> its own routes
-//!                       else ControlPlane::locate_container -> open_engine(node) -> that node's local routes
+//!                       else ControlPlane::locate_container -> connect(node) -> that node's local routes
 //! ```
 //!
 //! Upgrades, half-closed connections and streams are forwarded too. A request is sent once and never repeated.
@@ -13,7 +13,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, Method, StatusCode};
-use skep_backend::{ControlError, ControlPlane};
+use skep_backend::ControlError;
 use skep_docker_json::stdcopy::MARKED;
 use skep_operations::locate::Location;
 use skep_proto::model::NodeId;
@@ -62,9 +62,7 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
     };
     let response = match location {
         Ok(Location::Here) => next.run(request).await,
-        Ok(Location::Node(control, node)) => {
-            forward(&app, &*control, node, request).await.unwrap_or_else(ApiError::into_response)
-        }
+        Ok(Location::Node(node)) => forward(&app, node, request).await.unwrap_or_else(ApiError::into_response),
         Err(error) => ApiError::from(error).into_response(),
     };
     // Not in the route itself: managers, also those of earlier releases, read the errors of other nodes as JSON.
@@ -83,7 +81,7 @@ async fn locate_named(app: &App, name: &str, request: &mut Request) -> Result<Lo
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let target = format!("/containers/{}{rest}{query}", found.container).parse();
     *request.uri_mut() = target.map_err(|_| ControlError::InvalidArgument("the path is not valid".into()))?;
-    Ok(Location::Node(app.backend.control()?, found.node))
+    Ok(Location::Node(found.node))
 }
 
 /// A parameter of the query: the container of `POST /commit`, or the node of `skep build --on`.
@@ -108,21 +106,16 @@ pub(crate) async fn forward_json(
     path: &str,
     body: &serde_json::Value,
 ) -> Result<Option<Response>, ApiError> {
-    let Location::Node(control, node) = app.backend.locate_container(container).await? else { return Ok(None) };
+    let Location::Node(node) = app.backend.locate_container(container).await? else { return Ok(None) };
     let request = http::Request::post(format!("/v{}{path}", PEER_VERSION.min(version)))
         .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
         .body(Body::from(body.to_string()))
         .map_err(|e| ApiError::bad_request(format!("the path is not valid: {e}")))?;
-    Ok(Some(remote::send(control.open_engine(node).await?, node, request).await?))
+    Ok(Some(remote::send(app.backend.remote.connect(node).await?, node, request).await?))
 }
 
 /// Forwards a request, its answer, and the stream after an upgrade.
-async fn forward(
-    app: &App,
-    control: &dyn ControlPlane,
-    node: NodeId,
-    mut request: Request,
-) -> Result<Response, ApiError> {
+async fn forward(app: &App, node: NodeId, mut request: Request) -> Result<Response, ApiError> {
     let client = Hijack::after_body(&mut request);
     request.headers_mut().insert(MARKED, HeaderValue::from_static("1"));
     if let Some(own) = app.backend.node() {
@@ -138,7 +131,8 @@ async fn forward(
     // Extensions belong to this server and must not be forwarded.
     let (mut parts, body) = request.into_parts();
     parts.extensions = http::Extensions::new();
-    let response = remote::send(control.open_engine(node).await?, node, http::Request::from_parts(parts, body)).await?;
+    let response =
+        remote::send(app.backend.remote.connect(node).await?, node, http::Request::from_parts(parts, body)).await?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Ok(client.relay(response, &app.local.stream_tasks));
     }

@@ -22,7 +22,7 @@ use skep_backend::engine::{Attached, LogBatches, TerminalSize};
 use skep_backend::events::Event;
 use skep_backend::image_transfer::{Archive, SharedManifest};
 use skep_backend::remote::{EngineStreams, NodeImage, RemoteImages, Terminal};
-use skep_backend::{BoxDuplex, RemoteEngines, RemoteError};
+use skep_backend::{BoxDuplex, ControlError, RemoteEngines, RemoteError};
 use skep_docker_json::stdcopy::{Decoder, Framing, MARKED};
 use skep_docker_json::types::container::ContainerSummary;
 use skep_proto::model::doctor::{Question, Report};
@@ -183,6 +183,10 @@ impl RemoteImages for HttpEngines {
 
 #[async_trait]
 impl RemoteEngines for HttpEngines {
+    async fn connect(&self, node: NodeId) -> Result<BoxDuplex, ControlError> {
+        self.0.open(node).await
+    }
+
     async fn exec(
         &self,
         node: NodeId,

@@ -163,11 +163,11 @@ mod tests {
     use skep_proto::model::TaskState;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn a_cluster_that_is_well_has_no_findings() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         let overview = world.overview();
         assert_eq!(find(&overview, &Outputs::new()), []);
         assert_eq!(summary(&overview, &[]), "2 nodes ready, no services yet");
@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn the_summary_counts_what_needs_attention() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 5);
         world.add_service("db", 1).task(1, "m1", TaskState::Running);
         world.node("w1").state = skep_proto::model::NodeState::Down;

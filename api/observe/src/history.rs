@@ -188,7 +188,7 @@ fn group(all: Vec<Entry>) -> Vec<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     fn event(kind: EventKind, action: &str, attributes: &[(&str, &str)], is_requested: bool) -> Event {
         let attributes = attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn failures_that_repeat_are_one_entry() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.add_service("mailer", 1).failed(1, "m1", 1, 60).failed(1, "w1", 1, 40).failed(1, "m1", 1, 20);
         let found = history(&world.overview(), &[]);
         assert_eq!(found.len(), 1);
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn changes_are_told_from_what_the_cluster_does() {
-        let overview = World::new(&["m1"]).overview();
+        let overview = Sample::new(&["m1"]).overview();
         let events = [
             event(
                 EventKind::Service,
@@ -249,7 +249,7 @@ mod tests {
         let attributes =
             [("name", "web"), ("image.old", "a:2"), ("image.new", "a:3"), ("updatestate.old", "completed")];
         let events = [event(EventKind::Service, "update", &attributes, true)];
-        let found = history(&World::new(&["m1"]).overview(), &events);
+        let found = history(&Sample::new(&["m1"]).overview(), &events);
         assert_eq!((found[0].text.as_str(), found[0].details.as_str()), ("image changed", "a:2 → a:3"));
         assert_eq!(found[0].author, "alice");
     }

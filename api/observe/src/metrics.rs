@@ -202,11 +202,11 @@ mod tests {
     use skep_proto::model::load::{ContainerLoad, LoadPoint};
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn a_manager_reports_nodes_tasks_and_services() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.add_service("web", 2).task(1, "m1", TaskState::Running).task(2, "", TaskState::Pending);
         let snapshot = Snapshot::of(world.overview());
         let text = of_cluster(&snapshot, Some(world.nodes[0].id));
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn findings_have_one_series_for_each_code_and_object() {
-        let mut snapshot = Snapshot::of(World::new(&["m1"]).overview());
+        let mut snapshot = Snapshot::of(Sample::new(&["m1"]).overview());
         snapshot.findings = vec![Finding::new(Code::NodeSuperseded, Object::Node("w1".into())); 2];
         assert_eq!(
             Vec::from_iter(of_cluster(&snapshot, None).lines().filter(|line| line.starts_with("skep_finding"))),

@@ -404,18 +404,18 @@ fn condition(service: &Service, counts: TaskCounts, slots: &[Slot]) -> Condition
 
 #[cfg(test)]
 mod tests {
-    use super::testing::{Observed, World};
+    use super::testing::{Observed, Sample};
     use super::*;
 
     #[test]
     fn nodes_are_managers_first_and_sorted_as_people_count() {
-        let overview = World::new(&["w10", "w2", "m1"]).overview();
+        let overview = Sample::new(&["w10", "w2", "m1"]).overview();
         assert_eq!(overview.nodes.iter().map(NodeOverview::name).collect::<Vec<_>>(), ["m1", "w2", "w10"]);
     }
 
     #[test]
     fn the_services_of_a_stack_are_found_among_those_of_others() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("alone", 1);
         for (name, stack) in [("z", "b"), ("y", "a"), ("x", "b"), ("w", "bb")] {
             world.add_service(name, 1).stack(stack);
@@ -427,7 +427,7 @@ mod tests {
 
     #[test]
     fn a_service_is_as_well_as_its_worst_slot() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("shop_web", 2).task(1, "m1", TaskState::Running).task(2, "m1", TaskState::Running);
         assert_eq!(world.overview().services[0].condition, Condition::Running);
         world.add_service("shop_db", 2).task(1, "m1", TaskState::Running).task(2, "", TaskState::Pending);
@@ -438,7 +438,7 @@ mod tests {
 
     #[test]
     fn a_global_service_runs_without_its_task_on_a_lost_node() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         let service = world.add_service("agent", 0).with(|service| service.spec.mode = ServiceMode::Global);
         service.task(0, "m1", TaskState::Running).task(0, "w1", TaskState::Assigned);
         let ServiceOverview { service, counts, slots, condition: with_both, .. } = &world.overview().services[0];
@@ -448,14 +448,14 @@ mod tests {
 
     #[test]
     fn the_next_overview_reads_only_the_tasks_of_changed_services() {
-        let mut world = World::new(&["m1", "w2"]);
+        let mut world = Sample::new(&["m1", "w2"]);
         world.add_service("db", 1).task(1, "w2", TaskState::Running);
         world.add_service("mailer", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20).task(1, "m1", TaskState::Running);
         world.add_service("web", 1).task(1, "m1", TaskState::Starting);
         let mut earlier = world.overview();
         // The services whose tasks were read again, and those whose slots were made again.
-        let mut next = |world: &World| {
-            let (next, fresh) = (Overview::after(Some(&earlier), world, &BTreeMap::new()), world.overview());
+        let mut next = |world: &Sample| {
+            let (next, fresh) = (Overview::after(Some(&earlier), &world.state(), &BTreeMap::new()), world.overview());
             let shown = |overview: &Overview| {
                 let of = |one: &ServiceOverview| (one.tasks.to_vec(), one.slots.clone(), one.condition);
                 overview.services.iter().map(of).collect::<Vec<_>>()
@@ -482,7 +482,7 @@ mod tests {
 
     #[test]
     fn a_name_is_shown_without_its_stack() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("shop_web", 1).stack("shop");
         world.add_service("alone", 1);
         let overview = world.overview();

@@ -30,11 +30,11 @@ mod tests {
     use skep_proto::model::Availability;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn what_can_be_undone_returns_to_the_state_before() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 2);
         let before = world.overview();
         let undone = |action: Action| undo(&action, &before);

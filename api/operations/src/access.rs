@@ -132,11 +132,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use skep_backend::state::testing::World;
+    use skep_core::world::sample::Sample;
 
     #[test]
     fn a_token_is_valid_until_it_expires_and_only_as_a_whole() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let text = "skt_ci_abc";
         let stored = TokenRecord {
             hash: hash(text, &[]),
@@ -145,21 +145,21 @@ mod tests {
             stacks: Vec::new(),
         };
         world.documents.push(Arc::new(Draft::create("", "ci", &stored).into_document()));
-        let role = |text: &str, now| find_token(&world, text, Timestamp(now)).map(|token| token.role);
+        let role = |text: &str, now| find_token(&world.state(), text, Timestamp(now)).map(|token| token.role);
         assert_eq!(role(text, 99), Some(Role::Viewer));
         assert_eq!(role(text, 100), None);
         for wrong in ["skt_ci_abd", "skt_ci_", "skt_other_abc", "ci_abc", "", "skt_"] {
             assert_eq!(role(wrong, 0), None, "{wrong}");
         }
-        assert_eq!(tokens(&world).iter().map(|token| token.name.as_str()).collect::<Vec<_>>(), ["ci"]);
+        assert_eq!(tokens(&world.state()).iter().map(|token| token.name.as_str()).collect::<Vec<_>>(), ["ci"]);
     }
 
     #[test]
     fn a_token_of_a_later_version_opens_nothing() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let content = format!(r#"{{"format":2,"hash":"{}","role":"admin"}}"#, hash("skt_ci_abc", &[]));
         let content = skep_proto::model::secret::SecretData(content.into());
         world.documents.push(Arc::new(Draft::new(None, Kind::Token.path("", "ci"), content).into_document()));
-        assert_eq!(find_any_token(&world, "skt_ci_abc", Timestamp(0)), None);
+        assert_eq!(find_any_token(&world.state(), "skt_ci_abc", Timestamp(0)), None);
     }
 }

@@ -67,7 +67,7 @@ fn slot(service: &Service, name: &str) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use skep_backend::state::testing::World;
+    use skep_core::world::sample::Sample;
 
     use super::*;
 
@@ -76,12 +76,12 @@ mod tests {
         let named = |service: &mut Service| {
             service.spec.annotations.labels.insert(CONTAINER_NAME_LABEL.into(), "postgres".into());
         };
-        let mut world = World::new(&["a", "b"]);
+        let mut world = Sample::new(&["a", "b"]);
         world.add_service("shop_db", 1).with(named).task(1, "b", TaskState::Running).failed(1, "a", 1, 0);
-        let node = World::node(&mut world, "b").id;
-        assert_eq!(find(&world, "/postgres").unwrap().map(|found| found.node), Some(node));
-        assert!(find(&world, "shop_db").unwrap().is_none());
+        let node = world.node("b").id;
+        assert_eq!(find(&world.state(), "/postgres").unwrap().map(|found| found.node), Some(node));
+        assert!(find(&world.state(), "shop_db").unwrap().is_none());
         world.add_service("blog_db", 1).with(named);
-        assert!(matches!(find(&world, "postgres"), Err(ControlError::Ambiguous { matches: 2, .. })));
+        assert!(matches!(find(&world.state(), "postgres"), Err(ControlError::Ambiguous { matches: 2, .. })));
     }
 }

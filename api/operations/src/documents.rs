@@ -86,22 +86,22 @@ pub fn require_version(state: &dyn ClusterState, what: &str) -> Result<(), Contr
 mod tests {
     use std::sync::Arc;
 
-    use skep_backend::state::testing::World;
+    use skep_core::world::sample::Sample;
     use skep_proto::model::secret::SecretData;
 
     use super::*;
 
     fn decide_on(path: &str, content: &'static str) -> Result<Write, ControlError> {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.documents.push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document()));
-        decide(&world, path)
+        decide(&world.state(), path)
     }
 
     #[test]
     fn only_what_cannot_be_read_is_discarded() {
         assert!(matches!(decide_on("settings.skep//kubernetes", "{"), Ok(Write::Remove(..))));
         assert!(matches!(decide_on("settings.skep//kubernetes", "{}"), Err(ControlError::InvalidArgument(_))));
-        assert!(matches!(decide(&World::new(&["m1"]), "a/b/c"), Err(ControlError::NotFound { .. })));
+        assert!(matches!(decide(&Sample::new(&["m1"]).state(), "a/b/c"), Err(ControlError::NotFound { .. })));
     }
 
     #[test]

@@ -16,7 +16,7 @@ impl Backend {
     /// When the container does not run, or its node cannot be reached.
     pub async fn exec(&self, container: ContainerId, config: ExecConfig) -> Result<(String, Attached), RemoteError> {
         let reference = container.to_string();
-        if let Location::Node(_, node) = self.locate_container(&reference).await? {
+        if let Location::Node(node) = self.locate_container(&reference).await? {
             return self.remote.exec(node, container, config).await;
         }
         let tty = config.tty;
@@ -30,7 +30,7 @@ impl Backend {
     pub async fn resize_exec(&self, id: &str, size: TerminalSize) -> Result<(), RemoteError> {
         match self.locate_exec(id).await? {
             Location::Here => Ok(self.engine.exec_resize(id, size).await?),
-            Location::Node(_, node) => self.remote.resize(node, &Terminal::Exec(id.to_owned()), size).await,
+            Location::Node(node) => self.remote.resize(node, &Terminal::Exec(id.to_owned()), size).await,
         }
     }
 }

@@ -1,9 +1,7 @@
 //! Which node has a container or an exec session, or is meant by a client.
 
-use std::sync::Arc;
-
 use skep_backend::control::ContainerLocation;
-use skep_backend::{ControlError, ControlPlane, EngineError};
+use skep_backend::{ControlError, EngineError};
 use skep_proto::model::compose::PROJECT_LABEL;
 use skep_proto::model::{Availability, ContainerId, Node, NodeId, NodeState};
 
@@ -13,7 +11,7 @@ pub enum Location {
     /// This node. Also when no node has the object, so that this node's engine answers that it does not exist.
     Here,
     /// Another node, reached through this manager.
-    Node(Arc<dyn ControlPlane>, NodeId),
+    Node(NodeId),
 }
 
 impl Backend {
@@ -80,14 +78,14 @@ impl Backend {
                 found.ok_or_else(|| ControlError::NotFound { kind, reference: reference.into() })?.id
             }
         };
-        Ok(if self.node() == Some(id) { Location::Here } else { Location::Node(control, id) })
+        Ok(if self.node() == Some(id) { Location::Here } else { Location::Node(id) })
     }
 
     async fn locate_elsewhere(&self, container: &str) -> Result<Location, ControlError> {
         // Only managers know the containers of other nodes.
         let Ok(control) = self.control() else { return Ok(Location::Here) };
         match control.locate_container(container).await? {
-            Some(found) if self.node() != Some(found.node) => Ok(Location::Node(control, found.node)),
+            Some(found) if self.node() != Some(found.node) => Ok(Location::Node(found.node)),
             _ => Ok(Location::Here),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! skep apply, dashboard -> stacks.rs -> decide.rs -> transactions.rs: release, revision and services in the store
-//!                                                    planner.rs: verdict and undo; the leader runs it
+//!                                                    planner.rs: the leader asks the core for verdict and undo
 //! ```
 
 mod admission;

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use skep_backend::state::ClusterState;
 use skep_proto::model::{Dialect, Service};
 
-use crate::observe::is_of;
 use crate::revisions::History;
 
 /// The services of an applied Compose file that Compose's commands see, although their containers lack its labels.
 pub fn with_swarm_life_cycle(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
     let mut services = state.services();
-    services.retain(|one| is_of(&one.spec.annotations, stack) && one.spec.dialect() != Dialect::Kubernetes);
+    services.retain(|one| one.spec.annotations.is_of(stack) && one.spec.dialect() != Dialect::Kubernetes);
     let has_compose_life_cycle = services.iter().any(|one| one.spec.task.restarts_in_place);
     let is_applied = services.iter().any(|one| one.spec.dialect() == Dialect::Compose);
     services.retain(|one| is_applied && !one.spec.task.restarts_in_place && !one.spec.mode.is_job());

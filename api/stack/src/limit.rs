@@ -270,7 +270,7 @@ impl<'a> Scope<'a> {
     /// A name that two services have reaches neither. One that is ambiguous already stays so.
     fn container_name(&self, name: &str) -> Verdict {
         let holder = skep_operations::container_names::service(self.state, name).ok().flatten();
-        let is_free = holder.is_none_or(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let is_free = holder.is_none_or(|service| service.spec.annotations.is_of(self.stack));
         unless(is_free, || format!("the container name {name}, which another stack has"))
     }
 
@@ -279,7 +279,7 @@ impl<'a> Scope<'a> {
         let ServiceStorage { beside, relative, volumes: _, anonymous: _, nodes: _, home: _ } = storage;
         beside.iter().try_for_each(|name| self.volume_name(name, false))?;
         let services = self.state.services();
-        let own = services.iter().filter(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let own = services.iter().filter(|service| service.spec.annotations.is_of(self.stack));
         let known: Vec<_> = own.flat_map(|service| &service.spec.storage).flat_map(|own| &own.relative).collect();
         relative.iter().try_for_each(|mount| {
             let is_known = known.iter().any(|known| known.import == mount.import && known.path == mount.path);
@@ -377,7 +377,7 @@ impl<'a> Scope<'a> {
     /// Whether a service of the stack has this volume already.
     fn has(&self, wanted: &Mount) -> bool {
         let services = self.state.services();
-        let own = services.iter().filter(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let own = services.iter().filter(|service| service.spec.annotations.is_of(self.stack));
         let mut mounts = own.flat_map(|service| &service.spec.task.containers).flat_map(|container| &container.mounts);
         mounts.any(|mount| mount.kind == wanted.kind && mount.source == wanted.source)
     }
@@ -387,7 +387,7 @@ impl<'a> Scope<'a> {
         let SentFiles { parts: _, node, original, import } = files;
         unless(files.images().all(|image| is_image_of(image, self.stack)), || "the files of another stack".into())?;
         let services = self.state.services();
-        let own = services.iter().filter(|service| observe::is_of(&service.spec.annotations, self.stack));
+        let own = services.iter().filter(|service| service.spec.annotations.is_of(self.stack));
         let mounts = own.flat_map(|service| &service.spec.task.containers).flat_map(|container| &container.mounts);
         let is_same = |known: &SentFiles| (&known.node, &known.original, &known.import) == (node, original, import);
         let is_allowed =

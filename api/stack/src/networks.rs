@@ -3,21 +3,21 @@
 use skep_backend::EngineError;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_plan::{Refusal, Wanted, listed};
+use skep_plan::{Refusal, Wanted};
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::network::{IpamConfig, Subnet};
 use skep_proto::model::{Annotations, NetworkSpec};
+use skep_proto::text::listed;
 
 use crate::decide::Remarks;
-use crate::observe::is_of;
 
 /// Uses a network of another stack that has the `name` of one of the files, as Compose does.
 pub fn share(wanted: &mut Wanted, remarks: &mut Remarks, state: &dyn ClusterState) {
     for network in state.networks() {
         let (spec, name) = (&network.spec, &network.spec.annotations.name);
         // A name with the stack's prefix may be equal by accident.
-        let is_foreign = !is_of(&spec.annotations, &wanted.name) && !name.starts_with(&format!("{}_", wanted.name));
+        let is_foreign = !spec.annotations.is_of(&wanted.name) && !name.starts_with(&format!("{}_", wanted.name));
         let is_alike = |own: &NetworkSpec| {
             (own.internal, own.ipv6, &own.driver.options) == (spec.internal, spec.ipv6, &spec.driver.options)
         };

@@ -1,8 +1,8 @@
 //! A stack as one version of the state has it, in the terms of [`skep_plan`].
 
-use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_backend::release::with_network_names;
 use skep_backend::state::ClusterState;
 use skep_docker_json::visible::REVISION_LABEL;
 use skep_manifest::export::ExportedFile;
@@ -15,14 +15,10 @@ use skep_proto::model::network::IpamConfig;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
-use skep_proto::model::{Annotations, FileKind, Labels, SecretId, Service, ServiceMode, ServiceSpec, TaskState};
+use skep_proto::model::{Annotations, FileKind, SecretId, Service, ServiceMode, ServiceSpec, TaskState};
 
 use crate::messages::FileContent;
 use crate::revisions::History;
-
-pub fn is_of(annotations: &Annotations<impl Borrow<Labels>>, stack: &str) -> bool {
-    annotations.labels.borrow().get(STACK_LABEL).is_some_and(|of| of == stack)
-}
 
 /// `contents` belongs to `wanted.files`.
 pub fn observe(
@@ -46,7 +42,7 @@ pub fn observe(
     let networks = state.networks();
     let open = networks.iter().filter(|found| !found.spec.internal);
     observed.open_networks = open.map(|found| found.spec.annotations.name.clone()).collect();
-    for found in networks.iter().filter(|found| is_of(&found.spec.annotations, stack)) {
+    for found in networks.iter().filter(|found| found.spec.annotations.is_of(stack)) {
         let mut seen = NetworkSeen { id: found.id.to_string(), spec: found.spec.clone() };
         seen.spec
             .ipam
@@ -55,7 +51,7 @@ pub fn observe(
     }
     for found in state.services() {
         let Annotations { name, labels } = &found.spec.annotations;
-        if is_of(&found.spec.annotations, stack) {
+        if found.spec.annotations.is_of(stack) {
             add_service(&mut observed, state, &found, wanted, history);
         } else if wanted.services.contains_key(name) {
             observed.foreign.insert(name.clone(), labels.get(STACK_LABEL).cloned().unwrap_or_default());
@@ -139,17 +135,6 @@ fn creates_another_folder(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         .any(|mount| old.mounts().any(|before| before.target == mount.target && !creates(&before)))
 }
 
-/// A stored spec has the ids of its networks.
-pub fn with_network_names(spec: &ServiceSpec, state: &dyn ClusterState) -> ServiceSpec {
-    let mut spec = spec.clone();
-    for attachment in &mut spec.task.networks {
-        if let Some(network) = attachment.target.parse().ok().and_then(|id| state.network(id)) {
-            attachment.target.clone_from(&network.spec.annotations.name);
-        }
-    }
-    spec
-}
-
 /// Refusals for the external networks, secrets and configs that do not exist.
 pub fn missing(state: &dyn ClusterState, wanted: &Wanted, plan: &skep_plan::Plan) -> Vec<Refusal> {
     let (networks, files) = (state.networks(), files(state));
@@ -221,7 +206,7 @@ pub fn files(state: &dyn ClusterState) -> Vec<File> {
 
 impl File {
     fn is_part_of(&self, stack: &str) -> bool {
-        is_of(&self.annotations, stack) && !self.annotations.labels.contains_key(REVISION_LABEL)
+        self.annotations.is_of(stack) && !self.annotations.labels.contains_key(REVISION_LABEL)
     }
 
     /// `None` for a secret.

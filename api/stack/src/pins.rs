@@ -12,7 +12,6 @@ use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::image_transfer::LocalImages;
 use skep_proto::reference::{full_image, without_digest};
 
-use crate::observe::is_of;
 use crate::revisions::History;
 use crate::{Request, ResolveImage, Revision, credentials, pulls};
 
@@ -90,7 +89,7 @@ impl OpenImages {
                 };
                 if let Some(found) = local.get(image)
                     && let Some(present) = state.service_named(name)
-                    && is_of(&present.spec.annotations, &wanted.name)
+                    && present.spec.annotations.is_of(&wanted.name)
                     && let Some(kept) = newer_pin(state, &present, image, found)
                 {
                     warnings.push(format!(

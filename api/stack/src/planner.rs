@@ -1,4 +1,4 @@
-//! The leader's part of a release: the steps towards its verdict, and those of an undo.
+//! What the leader runs for applied stacks: the core's planner of releases, behind the readers of stored formats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
 
-use crate::{earlier, kept_images, release};
+use crate::release::{StoredRelease, replaced};
+use crate::{earlier, kept_images};
 
 /// Time between two looks at an apply of an earlier manager that waits.
 const POLL: Duration = Duration::from_millis(100);
@@ -32,7 +33,7 @@ impl StackPlanner for Releases {
     fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan {
         let (actions, next) = match earlier::plan(&**state, stack, now) {
             Some(actions) => (actions, Some(now.after(POLL))),
-            None => release::plan(&**state, stack, now),
+            None => state.plan_releases(stack, replaced::read, now),
         };
         let recheck_at = next.into_iter().chain(earlier::next_expiry(&**state, stack).filter(|at| *at > now)).min();
         // An apply has pinned its images.
@@ -47,6 +48,7 @@ impl StackPlanner for Releases {
         let Some(failure) = failures.first() else { return Vec::new() };
         let why = failure.error.to_string();
         let steps = earlier::stop(&**state, stack, &why).into_iter();
-        steps.chain(release::undo::give_up(&**state, stack, &why, now)).map(Action::from).collect()
+        let changing = StoredRelease::all(&**state, stack).into_iter().find(StoredRelease::is_changing);
+        steps.chain(changing.and_then(|one| one.give_up(&**state, &why, now))).map(Action::from).collect()
     }
 }

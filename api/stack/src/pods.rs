@@ -14,14 +14,12 @@ use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
 use skep_proto::model::{ContainerSpec, Document, NetworkSpec, Service};
 
-use crate::observe::is_of;
-
 /// How long the planner of the Kubernetes API may take to include applied pods. It needs a fraction of a second.
 pub const INCLUSION_TIMEOUT: Duration = Duration::from_secs(30);
 pub const NOT_INCLUDED: &str = "it is being deleted, or one of its documents cannot be read: see `skep doctor`";
 
 pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
-    let own = state.services().into_iter().filter(|service| is_of(&service.spec.annotations, stack));
+    let own = state.services().into_iter().filter(|service| service.spec.annotations.is_of(stack));
     let services: BTreeMap<_, _> = own.map(|one| (one.spec.annotations.name.clone(), present(state, &one))).collect();
     // A node of an earlier release that joins later must not turn pods back.
     let is_supported = state.nodes().iter().all(|node| node.supports(Feature::AppliedPods))

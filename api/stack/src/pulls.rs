@@ -13,7 +13,6 @@ use skep_proto::model::{ContainerSpec, Service, Timestamp};
 use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
-use crate::observe::is_of;
 use crate::{Request, StackError};
 
 /// Requests to registries at a time.
@@ -32,7 +31,7 @@ pub fn due(request: &Request, state: &dyn ClusterState) -> Vec<Due> {
     let mut all = Vec::new();
     for (name, pull) in &request.wanted.directives.pulls {
         let Some(spec) = request.wanted.services.get(name).cloned() else { continue };
-        let present = state.service_named(name).filter(|found| is_of(&found.spec.annotations, &request.wanted.name));
+        let present = state.service_named(name).filter(|found| found.spec.annotations.is_of(&request.wanted.name));
         for ContainerSpec { image, .. } in spec.task.containers.into_iter().filter(can_be_pinned) {
             let has_tag = |old: &&ContainerSpec| full_image(without_digest(&old.image)) == full_image(&image);
             let running = present

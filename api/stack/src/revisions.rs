@@ -27,7 +27,6 @@ use skep_proto::model::{Config, ServiceSpec};
 
 use crate::StackError;
 use crate::messages::{Base64, FileContent};
-use crate::observe::is_of;
 use crate::release::StoredRelease;
 use crate::unsettled::{self, blend};
 
@@ -118,7 +117,7 @@ pub struct History {
 impl History {
     pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, StackError> {
         let mut history =
-            Self::read(state.configs().into_iter().filter(|config| is_of(&config.spec.annotations, stack)))?;
+            Self::read(state.configs().into_iter().filter(|config| config.spec.annotations.is_of(stack)))?;
         let releases = StoredRelease::all(state, stack).into_iter().map(|one| one.release);
         history.add_verdicts(&Vec::from_iter(releases.filter(|one| one.written.is_some() || one.state.is_open())));
         Ok(history)
@@ -258,12 +257,6 @@ impl History {
 
 fn is_partly_written(release: &Release) -> bool {
     release.pending > 0 || release.state.failure().is_some_and(|failure| failure.cause == Cause::Incomplete)
-}
-
-/// The numbers of a stack's revisions, without reading them.
-pub fn numbers(state: &dyn ClusterState, stack: &str) -> BTreeSet<u64> {
-    let own = state.configs().into_iter().filter(|config| is_of(&config.spec.annotations, stack));
-    own.filter_map(|config| config.spec.annotations.labels.get(REVISION_LABEL)?.parse().ok()).collect()
 }
 
 /// `None` if a part is missing, as after an interrupted apply.

@@ -14,7 +14,6 @@ use skep_proto::model::stack::variables::Variables;
 use skep_proto::model::stack::{NAME, Stack};
 use skep_proto::model::{Annotations, Labels};
 
-use crate::observe::is_of;
 use crate::{StackError, follow};
 
 /// Of all names and values. The stack's document must keep room for the record of its storage.
@@ -93,8 +92,8 @@ pub async fn end(control: &dyn ControlPlane, stack: &str) -> Result<bool, StackE
 pub async fn end_with_last_revision(control: &dyn ControlPlane, labels: &Labels) -> Result<(), StackError> {
     let (Some(stack), true) = (labels.get(STACK_LABEL), labels.contains_key(REVISION_LABEL)) else { return Ok(()) };
     let state = control.current_state().await?;
-    let is_revision = |config: &Annotations| is_of(config, stack) && config.labels.contains_key(REVISION_LABEL);
-    let remains = state.services().iter().any(|one| !one.pending_delete && is_of(&one.spec.annotations, stack))
+    let is_revision = |config: &Annotations| config.is_of(stack) && config.labels.contains_key(REVISION_LABEL);
+    let remains = state.services().iter().any(|one| !one.pending_delete && one.spec.annotations.is_of(stack))
         || state.configs().iter().any(|one| is_revision(&one.spec.annotations));
     if remains { Ok(()) } else { end(control, stack).await.map(drop) }
 }

@@ -280,8 +280,9 @@ impl Stacks {
             let release = document.read().map_err(|error| StackError::Invalid(error.to_string()))?;
             // A leader of 0.4.0 gives no verdict, so during an upgrade this manager takes its steps.
             let is_judged = state.managers_support(Feature::Stacks) || earlier::is_applying(state, &stack);
-            let steps = if is_judged { Vec::new() } else { release::plan(state, &stack, now).0 };
-            Ok((ReleaseStatus::of(state, &StoredRelease { document, release }, now), steps))
+            let steps =
+                if is_judged { Vec::new() } else { state.plan_releases(&stack, release::replaced::read, now).0 };
+            Ok((state.release_status(&StoredRelease { document, release }, now), steps))
         });
         let (mut status, steps) = read.await?;
         match (&status.state, self.surveys.as_deref(), &*self.documents.state()) {
@@ -349,7 +350,7 @@ impl Stacks {
             if format == ExportFormat::Kube {
                 services.values_mut().for_each(|seen| seen.spec.storage = None);
             }
-            let networks = state.networks().into_iter().filter(|found| observe::is_of(&found.spec.annotations, stack));
+            let networks = state.networks().into_iter().filter(|found| found.spec.annotations.is_of(stack));
             let mut from = Export {
                 stack,
                 services: services.into_iter().map(|(name, seen)| (name, seen.spec.to_json())).collect(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_backend::release::{Earlier, Replaced};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, Surveys};
@@ -15,8 +16,7 @@ use skep_proto::model::survey::{FoundContainer, StorageOrder, SurveyQuery};
 use skep_proto::model::{Document, NodeId, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use crate::release::StoredRelease;
-use crate::release::undo::{self, Earlier, Replaced};
+use crate::release::{StoredRelease, replaced};
 
 const POLL: Duration = Duration::from_secs(2);
 /// Longer than the usual grace period: some programs take a second signal for an order to abort.
@@ -121,7 +121,7 @@ pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
     };
     for stack in stacks.iter().map(|document| document.namespace()) {
         let late = StoredRelease::all(state, stack).into_iter().filter(is_late);
-        for (_, Replaced { earlier, .. }) in late.flat_map(|one| Replaced::all(state, &one)) {
+        for (_, Replaced { earlier, .. }) in late.flat_map(|one| replaced::all(state, &one)) {
             let Earlier::Container { node, found } = earlier else { continue };
             orders.push(Order {
                 node,
@@ -129,11 +129,24 @@ pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
                 consumes: None,
             });
         }
-        for (document, Replaced { earlier, .. }) in undo::due_containers(state, stack) {
+        for (document, Replaced { earlier, .. }) in due_containers(state, stack) {
             let Earlier::Container { node, found } = earlier else { continue };
             let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
             orders.push(Order { node, order, consumes: Some(document) });
         }
     }
     orders
+}
+
+/// The containers of Compose that can start again, because the tasks that replaced them have ended.
+fn due_containers(state: &dyn ClusterState, stack: &str) -> Vec<(Arc<Document>, Replaced)> {
+    let Some(one) = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing) else {
+        return Vec::new();
+    };
+    let is_to_end = |name| one.undo().is_some_and(|undo| undo.removed.contains(name));
+    let services = [state.services(), state.services_being_removed()].concat();
+    if services.iter().any(|service| is_to_end(&service.spec.annotations.name)) {
+        return Vec::new();
+    }
+    replaced::all(state, &one).into_iter().filter(|(_, old)| one.hands_back(old)).collect()
 }

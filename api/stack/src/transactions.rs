@@ -63,8 +63,8 @@ impl Transactions {
         let is_overwritten = |path: &str| path[prefix.len()..].parse().is_ok_and(|at: usize| at < replaced.len());
         let stale = state.documents(&prefix).into_iter().filter(|part| !is_overwritten(&part.path));
         all.extend(stale.map(|part| Change::new(&*part.path, Object::NoDocument)));
-        let parts = replaced.iter().enumerate();
-        all.extend(parts.map(|(at, part)| Change::new(format!("{prefix}{at}"), Object::Document(part.content()))));
+        let parts = replaced.into_iter().map(release::replaced::content).enumerate();
+        all.extend(parts.map(|(at, part)| Change::new(format!("{prefix}{at}"), Object::Document(part))));
         all.extend(changes);
         Self { stack, release, seen, is_first, changes: all, written: None, unneeded }
     }

@@ -15,7 +15,6 @@ use skep_proto::model::stack::storage::MountPoint;
 use skep_proto::model::{Dialect, Service, ServiceMode, Task, TaskState};
 
 use crate::Request;
-use crate::observe::is_of;
 
 /// Orders or refuses the plan, and names the writers that stay. Pure.
 pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) {
@@ -51,7 +50,7 @@ pub fn check(plan: &mut Plan, request: &Request, state: &dyn ClusterState) {
         if removed.contains(name) {
             plan.notes.push(format!("{name} stops before {successor} starts: both write to {source}"));
             first.insert(name.clone());
-        } else if !is_of(&other.annotations, &wanted.name) {
+        } else if !other.annotations.is_of(&wanted.name) {
             // Without its name, which a token of this stack must not learn.
             let note = format!("a service outside this stack writes to {source} too");
             plan.notes.extend((!plan.notes.contains(&note)).then_some(note));
@@ -101,7 +100,7 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
         Some(Refusal { about: successor.clone(), message })
     };
     let is_of_compose =
-        |old: &&Arc<Service>| old.spec.dialect() == Dialect::Compose && is_of(&old.spec.annotations, stack);
+        |old: &&Arc<Service>| old.spec.dialect() == Dialect::Compose && old.spec.annotations.is_of(stack);
     state.services().iter().filter(is_of_compose).filter_map(refusal).collect()
 }
 

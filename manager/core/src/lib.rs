@@ -14,6 +14,7 @@ pub mod placement;
 mod pods;
 pub mod reaper;
 pub mod reconcile;
+mod release;
 pub mod scheduler;
 pub mod stacks;
 pub mod store;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_cluster::admission::{Review, Trial};
+use skep_cluster::release::{ReadReplaced, ReleaseStatus, StoredRelease};
+use skep_cluster::stacks::Action;
 use skep_cluster::state::{ClusterState, DocumentChange, GroupFit, ServiceGroup, TaskCounts, TasksRevision};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
@@ -71,8 +73,8 @@ impl ClusterState for View {
         crate::placement::groups::fit(&self.0, groups)
     }
 
-    fn trial(&self) -> Option<Box<dyn Trial>> {
-        Some(Box::new(StateCopy::of(Arc::clone(&self.0))))
+    fn trial(&self) -> Box<dyn Trial> {
+        Box::new(StateCopy::of(Arc::clone(&self.0)))
     }
 
     fn review(&self, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Review {
@@ -87,8 +89,12 @@ impl ClusterState for View {
         crate::orchestrator::rollout::of(&self.0, service, now)
     }
 
-    fn excuses_crash(&self, service: &Service, at: Timestamp) -> bool {
-        crate::orchestrator::warm_up::excuses_crash(&self.0, service, at)
+    fn plan_releases(&self, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
+        crate::release::plan(self, stack, read, now)
+    }
+
+    fn release_status(&self, release: &StoredRelease, now: Timestamp) -> ReleaseStatus {
+        crate::release::status::of_release(self, release, now)
     }
 
     fn tasks(&self) -> Vec<Task> {

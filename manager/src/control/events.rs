@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use skep_backend::counters::TaskCounters;
 use skep_backend::events::{Event, EventKind, EventLog};
-use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Availability, Network, Node, NodeRole, NodeState, Service, ServiceMode, TaskState};
 use tokio_util::sync::CancellationToken;
 
@@ -195,24 +194,13 @@ fn service_update(old: &Service, new: &Service) -> Vec<Difference> {
         ServiceMode::Global | ServiceMode::ReplicatedJob { .. } | ServiceMode::GlobalJob => None,
     };
     let image = |s: &Service| s.spec.task.containers.first().map(|c| c.image.clone());
-    let state = |s: &Service| s.update_status.as_ref().map(|u| update_word(u.state).to_owned());
+    let state = |s: &Service| s.update_status.as_ref().map(|u| u.state.word().to_owned());
     vec![
         ("image", image(old), image(new)),
         ("replicas", replicas(old), replicas(new)),
         ("updatestate", state(old), state(new)),
         ("decision", None, new.decision.as_ref().filter(|_| new.decision != old.decision).map(|d| d.text.clone())),
     ]
-}
-
-fn update_word(state: UpdateState) -> &'static str {
-    match state {
-        UpdateState::Updating => "updating",
-        UpdateState::Paused => "paused",
-        UpdateState::Completed => "completed",
-        UpdateState::RollbackStarted => "rollback_started",
-        UpdateState::RollbackPaused => "rollback_paused",
-        UpdateState::RollbackCompleted => "rollback_completed",
-    }
 }
 
 fn node_update(old: &Node, new: &Node) -> Vec<Difference> {

@@ -51,6 +51,9 @@ pub trait RemoteImages: Send + Sync + 'static {
 /// Reaches the engine of any node, including this one. Works on managers only.
 #[async_trait]
 pub trait RemoteEngines: RemoteImages {
+    /// A connection on which the node serves the API of its engine.
+    async fn connect(&self, node: NodeId) -> Result<BoxDuplex, ControlError>;
+
     /// Starts a process in a container; returns the id of its exec session, and its streams.
     async fn exec(
         &self,

@@ -1,7 +1,5 @@
 //! The versions of the cluster's state, for APIs that follow its changes.
 
-pub mod testing;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

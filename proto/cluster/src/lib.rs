@@ -5,6 +5,7 @@ pub mod admission;
 mod error;
 pub mod exposure;
 pub mod protection;
+pub mod release;
 pub mod stack_storage;
 pub mod stacks;
 pub mod state;

@@ -16,6 +16,8 @@ use skep_proto::model::{
 };
 
 use crate::admission::{Review, Trial};
+use crate::release::{ReadReplaced, ReleaseStatus, StoredRelease};
+use crate::stacks::Action;
 
 /// One version of the state: immutable, cheap to keep for a while, read without locks. Objects that are being removed
 /// are left out, and so is the content of secrets.
@@ -25,9 +27,7 @@ pub trait ClusterState: Send + Sync + 'static {
     /// The cluster's time.
     fn now(&self) -> Timestamp;
     /// How far that is ahead of this manager's clock, because a leader's clock was.
-    fn ahead(&self) -> Duration {
-        Duration::ZERO
-    }
+    fn ahead(&self) -> Duration;
     fn cluster(&self) -> Option<Arc<Cluster>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;
@@ -35,72 +35,46 @@ pub trait ClusterState: Send + Sync + 'static {
     fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
     fn service_named(&self, name: &str) -> Option<Arc<Service>>;
     /// The removed services whose tasks have not all ended.
-    fn services_being_removed(&self) -> Vec<Arc<Service>> {
-        Vec::new()
-    }
-    /// The number of nodes that would get a task of a global service now; 0 if that is not known.
-    fn nodes_for(&self, _: &Service) -> u64 {
-        0
-    }
-    /// A node for each group, as the scheduler sees it; fewer answers if that is not known.
-    fn fit(&self, _: &[ServiceGroup]) -> Vec<GroupFit> {
-        Vec::new()
-    }
-    /// A copy on which steps can be tried; `None` for a state that is no manager's.
-    fn trial(&self) -> Option<Box<dyn Trial>> {
-        None
-    }
+    fn services_being_removed(&self) -> Vec<Arc<Service>>;
+    /// The number of nodes that would get a task of a global service now.
+    fn nodes_for(&self, service: &Service) -> u64;
+    /// A node for each group, as the scheduler sees it.
+    fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit>;
+    /// A copy on which steps can be tried.
+    fn trial(&self) -> Box<dyn Trial>;
     /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
-    fn review(&self, _before: Option<&ServiceSpec>, _after: Option<&ServiceSpec>) -> Review {
-        Review::default()
-    }
+    fn review(&self, before: Option<&ServiceSpec>, after: Option<&ServiceSpec>) -> Review;
     /// Running and desired tasks of a service.
     fn task_counts(&self, service: ServiceId) -> TaskCounts;
     /// How far the tasks of a service's spec in force have come.
-    fn rollout(&self, _: &Service, _now: Timestamp) -> Rollout {
-        Rollout::default()
-    }
-
-    /// Whether a crash at that time may be due to another service of its release that was still starting.
-    fn excuses_crash(&self, _: &Service, _at: Timestamp) -> bool {
-        false
-    }
+    fn rollout(&self, service: &Service, now: Timestamp) -> Rollout;
+    /// The leader's next steps for the releases of a stack, and when to look again.
+    fn plan_releases(&self, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>);
+    fn release_status(&self, release: &StoredRelease, now: Timestamp) -> ReleaseStatus;
     /// All tasks, those that have ended included.
     fn tasks(&self) -> Vec<Task>;
     /// Tasks of a service by slot, those that have ended included.
     fn tasks_of(&self, service: ServiceId) -> Vec<Task>;
     /// Two versions of the state in which this is the same have the same [`Self::tasks_of`], except for the ids of nodes
-    /// and networks that were removed in between. `None` if unknown.
-    fn tasks_revision(&self, _service: ServiceId) -> Option<TasksRevision> {
-        None
-    }
+    /// and networks that were removed in between. `None` if it does not exist.
+    fn tasks_revision(&self, service: ServiceId) -> Option<TasksRevision>;
     /// Tasks in one slot of a service, or of a global service (slot 0) on one node, those that have ended included.
-    fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task> {
-        let is_there = |task: &Task| task.slot == slot && (slot > 0 || task.node == node);
-        self.tasks_of(service).into_iter().filter(is_there).collect()
-    }
+    fn tasks_in_slot(&self, service: ServiceId, slot: u32, node: Option<NodeId>) -> Vec<Task>;
     fn tasks_on(&self, node: NodeId) -> Vec<Task>;
     fn task(&self, id: TaskId) -> Option<Task>;
     /// Ids of tasks whose text starts with `prefix`.
     fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId>;
     /// Tasks that continue a pod ([`Task::restart`]) whose id starts with `prefix`.
-    fn restarted_tasks(&self, prefix: &str) -> Vec<TaskId> {
-        let is_restart = |task: &Task| task.restart.is_some_and(|pod| pod.first.to_string().starts_with(prefix));
-        self.tasks().iter().filter(|task| is_restart(task)).map(|task| task.id).collect()
-    }
+    fn restarted_tasks(&self, prefix: &str) -> Vec<TaskId>;
     fn networks(&self) -> Vec<Arc<Network>>;
     fn network(&self, id: NetworkId) -> Option<Arc<Network>>;
     /// Without content.
     fn secrets(&self) -> Vec<Arc<Secret>>;
     /// Whether a secret has this content.
-    fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool {
-        self.secrets().iter().any(|secret| secret.id == id && secret.spec.data.0 == content)
-    }
+    fn has_secret_content(&self, id: SecretId, content: &[u8]) -> bool;
     fn configs(&self) -> Vec<Arc<Config>>;
     /// The records of the current copies of volumes.
-    fn volumes(&self) -> Vec<Arc<ClusterVolume>> {
-        Vec::new()
-    }
+    fn volumes(&self) -> Vec<Arc<ClusterVolume>>;
     fn document(&self, path: &str) -> Option<Arc<Document>>;
     /// An empty one if none is stored.
     ///
@@ -136,15 +110,11 @@ pub trait ClusterState: Send + Sync + 'static {
         self.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
     }
 
-    fn document_with(&self, id: DocumentId) -> Option<Arc<Document>> {
-        self.documents("").into_iter().find(|document| document.id == id)
-    }
+    fn document_with(&self, id: DocumentId) -> Option<Arc<Document>>;
     /// Documents whose path starts with `prefix` (`pods/shop/`), sorted by path.
     fn documents(&self, prefix: &str) -> Vec<Arc<Document>>;
     /// Each change of a Kubernetes object after the version `index`, oldest first; `None` if they are no longer all known.
-    fn document_changes(&self, _index: u64) -> Option<Vec<DocumentChange>> {
-        None
-    }
+    fn document_changes(&self, index: u64) -> Option<Vec<DocumentChange>>;
 }
 
 /// One write or removal of a document.

@@ -18,6 +18,13 @@ pub struct Annotations<L = Labels> {
     pub labels: L,
 }
 
+impl<L: std::borrow::Borrow<Labels>> Annotations<L> {
+    /// Whether the object belongs to the stack.
+    pub fn is_of(&self, stack: &str) -> bool {
+        self.labels.borrow().get(crate::labels::STACK_LABEL).is_some_and(|own| own == stack)
+    }
+}
+
 /// The Raft index of an object's last change. Every update contains the version that it is based on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Version(pub u64);

@@ -360,3 +360,17 @@ pub enum UpdateState {
     RollbackPaused,
     RollbackCompleted,
 }
+
+impl UpdateState {
+    /// Docker's.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Updating => "updating",
+            Self::Paused => "paused",
+            Self::Completed => "completed",
+            Self::RollbackStarted => "rollback_started",
+            Self::RollbackPaused => "rollback_paused",
+            Self::RollbackCompleted => "rollback_completed",
+        }
+    }
+}

@@ -148,7 +148,8 @@ fn picture(services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use skep_observe::overview::testing::{Observed, World};
+    use skep_core::world::sample::Sample;
+    use skep_observe::overview::testing::overview_of;
     use skep_proto::model::NetworkId;
     use skep_proto::model::task::NetworkAttachmentSpec;
 
@@ -156,13 +157,13 @@ mod tests {
 
     #[test]
     fn a_service_counts_once_on_each_network_that_it_names() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let id = NetworkId(1).to_string();
         for (name, targets) in [("web", ["front", &id, "back"]), ("db", ["back", "host", "gone"])] {
             let networks = targets.map(|target| NetworkAttachmentSpec { target: target.into(), ..Default::default() });
             world.add_service(name, 1).spec().spec.task.networks = networks.into();
         }
-        let mut overview = world.overview();
+        let mut overview = overview_of(&world.state(), &[]);
         for (id, name) in [(1, "front"), (2, "back"), (3, "unused")] {
             let (meta, spec, vni, subnets, pending_delete) = Default::default();
             let mut network = Network { id: NetworkId(id), meta, spec, vni, subnets, pending_delete };

@@ -1,7 +1,8 @@
 //! Pages of a small cluster whose names and texts look like HTML.
 
+use skep_core::world::sample::Sample;
 use skep_observe::findings::{self, Outputs};
-use skep_observe::overview::testing::{Observed, World};
+use skep_observe::overview::testing::overview_of;
 use skep_plan::Wanted;
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::finding::{Code, Finding, Object};
@@ -21,7 +22,7 @@ use crate::live::without_marks;
 const BOLD: &str = "\u{1}<b>bold</b>";
 
 fn snapshot() -> Snapshot {
-    let mut world = World::new(&["m1", "w1"]);
+    let mut world = Sample::new(&["m1", "w1"]);
     world.node("w1").description.hostname = BOLD.into();
     world.node("m1").spec.annotations.labels.insert("zone".into(), BOLD.into());
     let service = world.add_service("web", 2).stack(BOLD).updated(|spec| {
@@ -33,7 +34,7 @@ fn snapshot() -> Snapshot {
         spec.task.containers.push(side);
     });
     service.failed(1, "m1", 1, 9).failed(1, "m1", 1, 5).task(1, "m1", TaskState::Running).waiting(2, BOLD);
-    let overview = world.overview();
+    let overview = overview_of(&world.state(), &[]);
     let outputs: Outputs = [(world.services[0].id, vec![BOLD.to_owned()])].into();
     let findings = findings::find(&overview, &outputs);
     let (certificate, service) = (Some(CertificateStatus { error: BOLD.into(), ..Default::default() }), "web".into());
@@ -149,7 +150,7 @@ fn a_viewer_sees_commands_but_neither_buttons_nor_values_of_variables() {
 
 #[test]
 fn a_cluster_without_services_says_how_to_start_one() {
-    let empty = Snapshot::of(World::new(&["m1"]).overview());
+    let empty = Snapshot::of(overview_of(&Sample::new(&["m1"]).state(), &[]));
     let loads = ContainerLoads::new();
     let cx = Context { snapshot: &empty, role: Role::Viewer, path: "/", loads: &loads };
     assert!(overview::page(&cx).0.contains("skep service create --name hello"));
@@ -158,14 +159,14 @@ fn a_cluster_without_services_says_how_to_start_one() {
 #[test]
 fn pages_of_a_thousand_nodes_stay_small() {
     let names: Vec<String> = (0..1000).map(|i| if i < 5 { format!("m{i}") } else { format!("w{i}") }).collect();
-    let mut world = World::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut world = Sample::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
     for i in 0..300 {
         let mut service = world.add_service(&format!("s{i}"), 20).stack(&format!("stack{}", i / 10));
         for slot in 1..=20 {
             service = service.task(slot, &format!("w{}", 5 + (i * 20 + slot as usize) % 995), TaskState::Running);
         }
     }
-    let large = Snapshot::of(world.overview());
+    let large = Snapshot::of(overview_of(&world.state(), &[]));
     for page in pages(&large, Role::Admin) {
         let title = page.find("<h1>").map_or("", |at| &page[at..at + 40]);
         assert!(page.len() < 200_000, "{title} has {} bytes", page.len());

@@ -12,7 +12,7 @@ use skep_proto::model::annotations::Annotations;
 use skep_proto::model::container::Driver;
 use skep_proto::model::service::{
     EndpointMode, EndpointSpec, FailureAction, PortConfig, Protocol, PublishMode, ServiceMode, ServiceSpec,
-    UpdateConfig, UpdateOrder, UpdateState,
+    UpdateConfig, UpdateOrder,
 };
 use skep_proto::model::task::{NetworkAttachmentSpec, Placement, Platform, RestartCondition, RestartPolicy, TaskSpec};
 
@@ -109,7 +109,7 @@ pub fn show_service(status: &ServiceStatus, counts: bool) -> json::Service {
                 .collect(),
         },
         update_status: service.update_status.as_ref().map(|update| json::UpdateStatus {
-            state: update_word(update.state).to_owned(),
+            state: update.state.word().to_owned(),
             started_at: rfc3339(update.started_at),
             completed_at: update.completed_at.map(rfc3339),
             message: update.message.clone(),
@@ -123,17 +123,6 @@ pub fn show_service(status: &ServiceStatus, counts: bool) -> json::Service {
             job_iteration: ObjectVersion { index: service.iteration() },
             last_execution: status.executed_at.map_or_else(|| ZERO.to_owned(), rfc3339),
         }),
-    }
-}
-
-pub fn update_word(state: UpdateState) -> &'static str {
-    match state {
-        UpdateState::Updating => "updating",
-        UpdateState::Paused => "paused",
-        UpdateState::Completed => "completed",
-        UpdateState::RollbackStarted => "rollback_started",
-        UpdateState::RollbackPaused => "rollback_paused",
-        UpdateState::RollbackCompleted => "rollback_completed",
     }
 }
 

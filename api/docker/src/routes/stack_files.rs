@@ -144,7 +144,7 @@ impl File {
         let call = percent::encode(&serde_json::to_string(&call).expect("texts and numbers are JSON"));
         let request = http::Request::post(format!("/skep/stack-files/node?call={call}")).body(body);
         let request = request.map_err(|error| ApiError::bad_request(format!("the path is not valid: {error}")))?;
-        let response = remote::send(control.open_engine(node).await?, node, request).await?;
+        let response = remote::send(self.app.backend.remote.connect(node).await?, node, request).await?;
         if response.status() == StatusCode::NOT_FOUND {
             return Err(ApiError::conflict("its node runs an earlier release of skep: upgrade that".to_owned()));
         }

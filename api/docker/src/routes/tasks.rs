@@ -94,7 +94,7 @@ async fn inspect(State(app): State<App>, Path(id): Path<String>) -> Result<axum:
 
 #[cfg(test)]
 mod tests {
-    use skep_backend::state::testing::World;
+    use skep_core::world::sample::Sample;
     use skep_proto::model::session::TaskVitals;
 
     use super::*;
@@ -106,14 +106,14 @@ mod tests {
             (LEFT, TaskState::Running, ["running", "shutdown"]),
             (LEFT, TaskState::Orphaned, ["shutdown", "orphaned"]),
         ] {
-            let mut world = World::new(&["w1"]);
+            let mut world = Sample::new(&["w1"]);
             world.add_service("web", 1).task(1, "w1", stored);
-            World::node(&mut world, "w1").state = NodeState::Down;
-            World::node(&mut world, "w1").message = message.into();
+            world.node("w1").state = NodeState::Down;
+            world.node("w1").message = message.into();
             world.tasks[0].desired = TaskState::Running;
             let (task, vitals) = (world.tasks[0].clone().into(), TaskVitals::default());
             let view = TaskView { task, container: None, vitals, networks: Vec::new(), job_iteration: None };
-            let shown = show(&view, &world);
+            let shown = show(&view, &world.state());
             assert_eq!([shown.desired_state, shown.status.state], expected);
         }
     }

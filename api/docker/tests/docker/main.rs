@@ -1,4 +1,4 @@
-//! The Docker API over a backend in memory: recorded exchanges, streams byte by byte, and the stock CLI.
+//! The Docker API over a manager and fake engines: recorded exchanges, streams byte by byte, and the stock CLI.
 
 #![expect(clippy::unwrap_used, reason = "clippy exempts only functions marked as tests, and this whole crate is one")]
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use serde_json::Value;
-use skep_backend::ControlPlane;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::*;
@@ -18,7 +17,9 @@ use tower::ServiceExt;
 use crate::fake::World;
 
 /// Intended differences: the end of a value's path, and the reason.
-const INTENDED: [(&str, &str); 8] = [
+const INTENDED: [(&str, &str); 10] = [
+    (".Endpoint.Spec", "dockerd fills it in later, and only for a service with a network"),
+    (".Endpoint.VirtualIPs", "the routing mesh needs none"),
     (".DefaultAddrPool", "skep always shows the pool; dockerd does unless the request to init had an empty list"),
     (".Dispatcher.HeartbeatPeriod", "skep uses 2 s, to detect a lost node within 6 s"),
     (".CAConfig.ForceRotate", "the exchanges that rotate the root are not replayed"),
@@ -224,13 +225,19 @@ fn compare(path: &str, theirs: &Value, ours: &Value, tasks: bool, found: &mut Ve
     if INTENDED.iter().any(|(end, _)| path.ends_with(end)) {
         return;
     }
-    // Recorded after dockerd rolled the service back by itself, which the fake cluster does not do.
+    // Recorded after dockerd rolled the service back by itself. Fake tasks do not fail.
     if theirs["UpdateStatus"]["State"].as_str().is_some_and(|s| s.starts_with("rollback")) {
         return;
     }
     match (theirs, ours) {
+        (Value::Array(a), Value::Array(b))
+            if leaf == "NetworksDeleted" && a.len() == b.len() && a.iter().all(|name| b.contains(name)) => {}
         (Value::Object(a), Value::Object(b)) => {
             for (key, theirs) in a {
+                // The routing mesh is no VXLAN with a subnet of its own.
+                if ["Options", "IPAM"].contains(&key.as_str()) && a.get("Ingress") == Some(&Value::Bool(true)) {
+                    continue;
+                }
                 // Fake tasks run at once; the recorded ones were still starting.
                 if tasks && ["Status", "NodeID", "NetworksAttachments", "DesiredState"].contains(&key.as_str()) {
                     continue;
@@ -289,7 +296,9 @@ async fn replay(world: &Arc<World>, text: &str, skip: impl Fn(&str, &Value) -> b
     let family: Value = serde_json::from_str(text).unwrap();
     let mut replay = Replay::of(world);
     for (host, recorded) in [("nodeA", "v5fqohmhmohm03hkc1fyngjqr"), ("nodeB", "vgq197rtt3nb0808fqbf6wufd")] {
-        if let Ok(status) = world.node(host).await {
+        if let Some(control) = world.control()
+            && let Ok(status) = control.node(host).await
+        {
             replay.ids.insert(recorded.into(), status.node.id.to_string());
         }
     }
@@ -309,10 +318,10 @@ async fn replay(world: &Arc<World>, text: &str, skip: impl Fn(&str, &Value) -> b
 /// Two nodes; the second has the label `zone`.
 async fn world_with_a_zone() -> Arc<World> {
     let world = World::ready(&["nodeA", "nodeB"]).await;
-    let status = world.node("nodeB").await.unwrap();
+    let status = world.control().unwrap().node("nodeB").await.unwrap();
     let mut spec = status.node.spec.clone();
     spec.annotations.labels.insert("zone".into(), "a".into());
-    world.update_node(status.node.id, status.node.meta.version, spec).await.unwrap();
+    world.control().unwrap().update_node(status.node.id, status.node.meta.version, spec).await.unwrap();
     world
 }
 
@@ -322,14 +331,29 @@ async fn world_with_networks_and_files() -> Arc<World> {
         let annotations = Annotations { name: name.into(), ..Annotations::default() };
         let driver = Driver { name: "overlay".into(), ..Driver::default() };
         let attachable = name == "ov1";
-        world.create_network(NetworkSpec { annotations, driver, attachable, ..NetworkSpec::default() }).await.unwrap();
+        world
+            .control()
+            .unwrap()
+            .create_network(NetworkSpec { annotations, driver, attachable, ..NetworkSpec::default() })
+            .await
+            .unwrap();
     }
     let labels = Labels::from([("a".into(), "b".into())]);
     let annotations = |name: &str| Annotations { name: name.into(), labels: labels.clone() };
     let data = SecretData(b"hidden".as_slice().into());
-    world.create_secret(SecretSpec { annotations: annotations("s1"), data, ..SecretSpec::default() }).await.unwrap();
+    world
+        .control()
+        .unwrap()
+        .create_secret(SecretSpec { annotations: annotations("s1"), data, ..SecretSpec::default() })
+        .await
+        .unwrap();
     let data = b"conf".as_slice().into();
-    world.create_config(ConfigSpec { annotations: annotations("c1"), data, ..ConfigSpec::default() }).await.unwrap();
+    world
+        .control()
+        .unwrap()
+        .create_config(ConfigSpec { annotations: annotations("c1"), data, ..ConfigSpec::default() })
+        .await
+        .unwrap();
     world
 }
 
@@ -339,6 +363,8 @@ async fn services_answer_as_recorded() {
     replay(&world, include_str!("recorded/service.json"), |_, exchange| {
         // The message contains socket paths of the machine it was recorded on.
         exchange["path"].as_str().unwrap().contains("nosuchimage")
+            // skep has the text of Docker 28, which names no service.
+            || exchange["resp_body"].to_string().contains("service minimal already exists")
     })
     .await;
 }
@@ -346,7 +372,8 @@ async fn services_answer_as_recorded() {
 #[tokio::test]
 async fn stacks_answer_as_recorded() {
     let world = world_with_a_zone().await;
-    replay(&world, include_str!("recorded/stack.json"), |_, _| false).await;
+    // The second stack has the subnet of the first. dockerd accepts such a network, and never allocates it.
+    replay(&world, include_str!("recorded/stack.json"), |command, _| command.ends_with("st2")).await;
 }
 
 #[tokio::test]
@@ -378,8 +405,9 @@ async fn configs_answer_as_recorded() {
 async fn nodes_answer_as_recorded() {
     let world = World::ready(&["nodeA", "nodeB"]).await;
     replay(&world, include_str!("recorded/node.json"), |command, exchange| {
-        // The recorded node was stopped; fake nodes never go down.
-        command.contains("node rm") || exchange["resp_body"].to_string().contains("heartbeat failure")
+        // The recorded node became a manager, and was stopped. These nodes have no daemons to do that.
+        let answer = exchange["resp_body"].to_string();
+        command.contains("node rm") || ["heartbeat failure", "10.99.0.2:2377"].iter().any(|text| answer.contains(text))
     })
     .await;
 }

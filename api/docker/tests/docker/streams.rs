@@ -134,6 +134,7 @@ async fn an_upgrade_is_forwarded_to_a_container_on_another_node() {
     let spec =
         r#"{"Name":"web","TaskTemplate":{"ContainerSpec":{"Image":"bb:1","Args":["sleep","9"]}},"Mode":{"Global":{}}}"#;
     assert!(face.whole("/services/create", spec).await.starts_with("HTTP/1.1 201"));
+    face.world.until_running(2).await;
     let name = face.world.engine("nodeB").containers(true).await.unwrap()[0].config.name.clone();
     let body = r#"{"Cmd":["cat"],"AttachStdin":true,"AttachStdout":true}"#;
     let created = face.whole(&format!("/containers/{name}/exec"), body).await;

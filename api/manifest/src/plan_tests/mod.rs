@@ -5,8 +5,7 @@ mod several_files;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use skep_backend::state::ClusterState;
-use skep_backend::state::testing::World;
+use skep_core::world::sample::Sample;
 use skep_docker_json::as_json::AsJson;
 use skep_plan::*;
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL};
@@ -55,12 +54,11 @@ fn applied(text: &str) -> (Wanted, Observed) {
 }
 
 fn nodes(names: &[&str]) -> Vec<Arc<Node>> {
-    let mut world = World::new(names);
+    let mut world = Sample::new(names);
     for name in names {
-        World::node(&mut world, name).spec.role =
-            if name.starts_with('m') { NodeRole::Manager } else { NodeRole::Worker };
+        world.node(name).spec.role = if name.starts_with('m') { NodeRole::Manager } else { NodeRole::Worker };
     }
-    world.nodes()
+    world.nodes.into_iter().map(Arc::new).collect()
 }
 
 const PRUNE: How = How { force: false, prune: Prune::Owned };

@@ -231,7 +231,7 @@ async fn stored_tasks(control: &dyn ControlPlane) -> Result<Vec<StoredTask>, Con
 
 #[cfg(test)]
 mod tests {
-    use skep_backend::state::testing::World;
+    use skep_core::world::sample::Sample;
 
     use super::*;
 
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_node_alone_names_its_peers_by_host_name_or_address() {
-        let stored = Vec::from_iter(World::new(&["m1", "w1"]).nodes.into_iter().map(Arc::new));
+        let stored = Vec::from_iter(Sample::new(&["m1", "w1"]).nodes.into_iter().map(Arc::new));
         let managers = [(stored[0].id, SocketAddr::from(([10, 0, 0, 1], 2377)))];
         let names = |members: Vec<Member>| Vec::from_iter(members.into_iter().map(|member| member.name));
         assert_eq!(names(known_members(&managers, &stored)), ["m1", "w1"]);

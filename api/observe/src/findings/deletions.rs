@@ -52,11 +52,11 @@ mod tests {
     use skep_proto::model::secret::SecretData;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn a_finalizer_is_named_once_and_only_after_a_while() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.now.0 = 1_800_000_000_000;
         for (id, (name, minutes, finalizer)) in (1..).zip([
             ("a", 11, "example.com/dns"),

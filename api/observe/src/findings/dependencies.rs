@@ -140,10 +140,10 @@ mod tests {
 
     use super::*;
     use crate::findings::{self, Outputs};
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
-    fn world(dependencies: &str, state: TaskState) -> World {
-        let mut world = World::new(&["m1"]);
+    fn world(dependencies: &str, state: TaskState) -> Sample {
+        let mut world = Sample::new(&["m1"]);
         let web = world.add_service("web", 1).task(1, "m1", state);
         web.with(|web| {
             web.spec.annotations.labels.insert(DEPENDS_ON_LABEL.into(), dependencies.into());
@@ -153,7 +153,7 @@ mod tests {
         world
     }
 
-    fn found(world: &World) -> Vec<(Outcome, String)> {
+    fn found(world: &Sample) -> Vec<(Outcome, String)> {
         findings::find(&world.overview(), &Outputs::new()).into_iter().map(|one| (one.outcome, one.problem)).collect()
     }
 

@@ -115,15 +115,15 @@ mod tests {
 
     use crate::findings::{Outputs, find, summary};
     use crate::overview::Overview;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
-    fn store(world: &mut World, path: &str, content: &'static str) {
+    fn store(world: &mut Sample, path: &str, content: &'static str) {
         world.documents.push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document()));
     }
 
     #[test]
     fn each_unreadable_document_is_a_failure_with_the_safe_action_first() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         store(&mut world, "settings.skep//kubernetes", "{}");
         store(&mut world, "tokens.skep//ci", r#"{"format":3}"#);
         store(&mut world, "webhooks.skep//a b", "{");
@@ -141,11 +141,11 @@ mod tests {
 
     #[test]
     fn a_document_is_read_again_when_it_has_changed() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         store(&mut world, "settings.skep//kubernetes", "{}");
         let earlier = world.overview();
         let document = Arc::make_mut(&mut world.documents[0]);
         (document.content, document.meta.version.0) = (SecretData::default(), 1);
-        assert_eq!(Overview::after(Some(&earlier), &world, &BTreeMap::new()).documents.unreadable.len(), 1);
+        assert_eq!(Overview::after(Some(&earlier), &world.state(), &BTreeMap::new()).documents.unreadable.len(), 1);
     }
 }

@@ -191,10 +191,10 @@ mod tests {
     use skep_proto::model::gateway::RouteStatus;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     fn problems(routes: impl Fn(&Overview) -> Vec<RouteStatus>) -> Vec<(Outcome, String)> {
-        let mut overview = World::new(&["m1"]).overview();
+        let mut overview = Sample::new(&["m1"]).overview();
         overview.routes = routes(&overview);
         find(&overview).into_iter().map(|finding| (finding.outcome, finding.problem)).collect()
     }
@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_failed_revocation_is_a_finding_without_any_route() {
-        let mut overview = World::new(&["m1"]).overview();
+        let mut overview = Sample::new(&["m1"]).overview();
         overview.failing_revocations.entry("a.test".into()).or_default().reason = "no answer".into();
         assert_eq!(find(&overview)[0].problem, "An earlier certificate of a.test is not revoked yet: no answer");
     }

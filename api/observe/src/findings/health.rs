@@ -122,9 +122,9 @@ mod tests {
     use skep_proto::model::node::NodeHealth;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
-    fn fill(world: &mut World, node: &str) {
+    fn fill(world: &mut Sample, node: &str) {
         let seen = "0 B of 8 GiB are free".into();
         let problems = vec![NodeProblem {
             check: "storage".into(),
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_a_finding_of_its_node_and_many_are_one() {
-        let mut world = World::new(&["m1", "w1", "w2"]);
+        let mut world = Sample::new(&["m1", "w1", "w2"]);
         fill(&mut world, "w1");
         let found = find(&world.overview());
         assert_eq!(found[0].problem, "Node w1, storage: 0 B of 8 GiB are free");
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_manager_that_lags_is_named_and_is_no_spare() {
-        let mut overview = World::new(&["m1", "m2", "m3"]).overview();
+        let mut overview = Sample::new(&["m1", "m2", "m3"]).overview();
         overview.nodes[2].manager.as_mut().unwrap().lags = true;
         let found = crate::findings::find(&overview, &crate::findings::Outputs::new());
         assert_eq!(
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_closed_tunnel_counts_only_while_its_other_end_is_ready() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         let (seen, peers) = ("closed".into(), vec![world.node("w1").id]);
         let problems = vec![NodeProblem { check: TUNNEL.into(), failed: true, seen, advice: String::new(), peers }];
         world.node("m1").description.health = Some(NodeHealth { problems, ..NodeHealth::default() });

@@ -73,11 +73,11 @@ mod tests {
     use skep_proto::model::volume::{EMPTY, FOLLOW, VolumeUser};
 
     use super::*;
-    use crate::overview::testing::{Observed, World, volume};
+    use crate::overview::testing::{Observed, Sample, volume};
 
     /// Of a service that ran on w1 and now runs on m1, with a volume on both.
-    fn problems(policy: &str, change: fn(&mut World, &mut Vec<ClusterVolume>)) -> Vec<String> {
-        let mut world = World::new(&["m1", "w1"]);
+    fn problems(policy: &str, change: fn(&mut Sample, &mut Vec<ClusterVolume>)) -> Vec<String> {
+        let mut world = Sample::new(&["m1", "w1"]);
         world.nodes.iter_mut().for_each(|node| node.description.local_volumes.push("data".into()));
         let (kind, source, target, consistency) = (MountKind::Volume, "data".into(), "/data".into(), String::new());
         let mount =

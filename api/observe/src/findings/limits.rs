@@ -43,11 +43,11 @@ fn schedule_ahead(overview: &Overview) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn too_many_volumes_and_a_schedule_in_the_future_are_findings() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         assert!(find(&world.overview()).is_empty());
         world.node("m1").description.local_volumes = (0..MAX_REPORTED).map(|number| number.to_string()).collect();
         let mut overview = world.overview();

@@ -244,23 +244,23 @@ mod tests {
     use skep_proto::model::NodeState;
 
     use super::*;
-    use crate::overview::testing::{Observed, World, volume};
+    use crate::overview::testing::{Observed, Sample, volume};
 
     #[test]
     fn the_managers_are_a_finding_when_no_further_one_may_fail() {
-        let mut world = World::new(&["m1", "m2", "m3"]);
+        let mut world = Sample::new(&["m1", "m2", "m3"]);
         assert_eq!(find_managers(&world.overview()), None);
         world.unreachable = vec![world.nodes[2].id];
-        let problem = |world: &World| find_managers(&world.overview()).map(|finding| finding.problem);
+        let problem = |world: &Sample| find_managers(&world.overview()).map(|finding| finding.problem);
         assert_eq!(problem(&world).as_deref(), Some("2 of 3 managers are reachable, no further one may fail"));
         world.unreachable = world.nodes.iter().map(|node| node.id).collect();
         assert_eq!(problem(&world).as_deref(), Some("The managers have no leader, 0 of 3 managers are reachable"));
-        assert_eq!(find_managers(&World::new(&["m1"]).overview()), None, "a single manager is a choice");
+        assert_eq!(find_managers(&Sample::new(&["m1"]).overview()), None, "a single manager is a choice");
     }
 
     #[test]
     fn a_silent_node_is_a_warning_and_many_point_at_the_managers() {
-        let mut world = World::new(&["m1", "w1", "w2", "w3"]);
+        let mut world = Sample::new(&["m1", "w1", "w2", "w3"]);
         world.node("w1").state = NodeState::Unknown;
         let found = find_nodes(&world.overview());
         assert_eq!((found[0].outcome, found[0].problem.as_str()), (Outcome::Warning, "Node w1 is silent"));
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_node_whose_host_answers_is_not_to_be_removed() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.node("w1").state = NodeState::Down;
         world.node("w1").description.health.get_or_insert_default().host_answers = true;
         let found = find_nodes(&world.overview()).remove(0);
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn the_old_node_of_a_host_that_joined_again_is_removed_by_its_id() {
-        let mut world = World::new(&["m1", "w1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1", "w1"]);
         world.nodes[1].state = NodeState::Down;
         let found = find_nodes(&world.overview()).remove(0);
         assert_eq!(found.advice[0].command, format!("skep node rm --force {}", world.nodes[1].id));
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn old_nodes_are_no_common_outage() {
-        let mut world = World::new(&["m1", "w1", "w1", "w1", "w1", "w2"]);
+        let mut world = Sample::new(&["m1", "w1", "w1", "w1", "w1", "w2"]);
         [1, 2, 3, 5].into_iter().for_each(|at| world.nodes[at].state = NodeState::Down);
         let found = find_nodes(&world.overview());
         assert_eq!((found.len(), found[0].problem.as_str()), (4, "Node w2 is down"));
@@ -302,7 +302,7 @@ mod tests {
 
     #[test]
     fn a_list_of_old_nodes_says_that_it_is_cut_short() {
-        let mut world = World::new(&[&["m1"], &["w1"; 15][..]].concat());
+        let mut world = Sample::new(&[&["m1"], &["w1"; 15][..]].concat());
         world.nodes[2..].iter_mut().for_each(|node| node.state = NodeState::Down);
         let found = find_nodes(&world.overview());
         assert_eq!(found.len(), 12);
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn a_lost_manager_is_demoted_before_it_is_removed() {
-        let mut world = World::new(&["m1", "m2", "m3"]);
+        let mut world = Sample::new(&["m1", "m2", "m3"]);
         world.node("m3").state = NodeState::Down;
         let found = find_nodes(&world.overview()).remove(0);
         assert_eq!(found.advice[1].command, "skep node demote m3 && skep node rm --force m3");
@@ -319,7 +319,7 @@ mod tests {
 
     #[test]
     fn many_lost_nodes_are_one_finding() {
-        let mut world = World::new(&["m1", "w1", "w2", "w3"]);
+        let mut world = Sample::new(&["m1", "w1", "w2", "w3"]);
         world.node("w1").state = NodeState::Down;
         assert_eq!(find_nodes(&world.overview())[0].problem, "Node w1 is down");
         world.node("w2").state = NodeState::Down;
@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn lost_nodes_name_their_volumes_however_many_they_are() {
-        let mut world = World::new(&["m1", "w1", "w2", "w3"]);
+        let mut world = Sample::new(&["m1", "w1", "w2", "w3"]);
         world.node("w1").description.local_volumes.push("data".into());
         for name in ["w1", "w2", "w3"] {
             world.node(name).state = NodeState::Down;
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_lost_node_does_not_have_the_data_that_has_moved() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.node("w1").description.volumes.push("data".into());
         world.node("w1").state = NodeState::Down;
         for (owner, is_named) in [(0, false), (1, true)] {

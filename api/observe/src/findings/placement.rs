@@ -117,16 +117,16 @@ mod tests {
     use skep_proto::model::task::{Reservations, Resources};
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
-    fn reason(world: &World, error: &str) -> Diagnosis {
+    fn reason(world: &Sample, error: &str) -> Diagnosis {
         let overview = world.overview();
         explain(&overview, &overview.services[0], &skep_proto::model::status::legacy::reason(error).unwrap())
     }
 
     #[test]
     fn a_missing_label_is_named_with_the_commands_that_help() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.node("w1").spec.annotations.labels.insert("disk".into(), "hdd".into());
         world
             .add_service("search", 2)
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_reservation_that_fits_nowhere_is_compared_with_the_node_that_has_most() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let reservations = Reservations { memory: 16 << 30, ..Reservations::default() };
         let resources = Resources { limits: None, reservations: Some(reservations) };
         world.add_service("big", 1).with(|s| s.spec.task.resources = resources);
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn drained_nodes_can_be_activated() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.node("m1").spec.availability = Availability::Drain;
         world.add_service("web", 1);
         let found = reason(&world, "no suitable node (1 node not available for new tasks)");

@@ -227,10 +227,10 @@ mod tests {
     use skep_proto::model::volume::VolumeUser;
 
     use super::*;
-    use crate::overview::testing::{Observed, World, volume};
+    use crate::overview::testing::{Observed, Sample, volume};
 
     fn problems(labels: &[(&str, &str)], change: impl FnOnce(&mut ClusterVolume, &mut Overview)) -> Vec<String> {
-        let world = World::new(&["m1", "w1"]);
+        let world = Sample::new(&["m1", "w1"]);
         let (mut overview, mut record) = (world.overview(), volume("data", &world.nodes[0], labels));
         change(&mut record, &mut overview);
         overview.volumes = vec![Arc::new(record)];
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn two_targets_split_the_backup_of_one_task() {
-        let world = World::new(&["m1"]);
+        let world = Sample::new(&["m1"]);
         let saved = |name: &str, schedule: &str, target: &str, sequence: u64| {
             let mut record = volume(name, &world.nodes[0], &[("skep.backup", schedule), (BACKUP_TARGET_LABEL, target)]);
             record.users.push(VolumeUser { service: "db".into(), slot: 1 });
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_failover_says_where_the_last_writes_are() {
-        let mut world = World::new(&["m1", "w1", "w2"]);
+        let mut world = Sample::new(&["m1", "w1", "w2"]);
         world.node("w2").state = skep_proto::model::NodeState::Down;
         for (from, start) in [("w1", "w1 is back"), ("w2", "When w2 is back"), ("w3", "w3 was removed")] {
             let mut record = volume("data", &world.nodes[0], &[]);

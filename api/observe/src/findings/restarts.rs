@@ -47,12 +47,12 @@ fn ends_since(slot: &[Task], overview: &Overview) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn the_third_end_in_ten_minutes_is_a_finding() {
         let is_found = |(ends, later)| {
-            let mut world = World::new(&["m1"]);
+            let mut world = Sample::new(&["m1"]);
             let service =
                 (0..ends).fold(world.add_service("web", 1), |service, _| service.task(1, "m1", TaskState::Complete));
             service.task(1, "m1", TaskState::Running);
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn ends_are_recent_also_while_the_clusters_time_is_ahead() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let service = (0..3).fold(world.add_service("web", 1), |service, _| service.task(1, "m1", TaskState::Complete));
         service.task(1, "m1", TaskState::Running);
         let mut overview = world.overview();

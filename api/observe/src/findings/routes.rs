@@ -72,9 +72,9 @@ mod tests {
 
     use super::*;
     use crate::findings::{self, Outputs};
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
-    fn with_requests(world: &World, good: usize, bad: usize) -> Overview {
+    fn with_requests(world: &Sample, good: usize, bad: usize) -> Overview {
         let mut status = RouteStatus { route: "a.test".into(), service: "web".into(), ..RouteStatus::default() };
         for code in [vec![404; good], vec![502; bad]].concat() {
             status.traffic.recent.count(code, Duration::ZERO);
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_route_fails_when_many_of_its_requests_do() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 1).task(1, "m1", TaskState::Running);
         for (good, bad) in [(0, 0), (0, 4), (90, 10)] {
             assert_eq!(findings::find(&with_requests(&world, good, bad), &Outputs::new()), []);
@@ -99,14 +99,14 @@ mod tests {
 
     #[test]
     fn an_outage_is_explained_once() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 5);
         assert_eq!(findings::find(&with_requests(&world, 0, 70), &Outputs::new()).len(), 1);
     }
 
     #[test]
     fn an_earlier_rollback_does_not_hide_that_requests_fail() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 1).task(1, "m1", TaskState::Starting);
         let rolled_back = Finding::new(Code::UpdateRolledBack, Object::Service("web".into()));
         let [found] = &find(&with_requests(&world, 0, 70), &[rolled_back])[..] else { panic!("one finding") };

@@ -312,9 +312,9 @@ mod tests {
     use skep_proto::model::status::legacy;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
-    fn only(world: &World) -> Finding {
+    fn only(world: &Sample) -> Finding {
         let overview = world.overview();
         let task = super::super::tasks_to_read(&overview).first().and_then(|task| task.service);
         let outputs = task.into_iter().map(|id| (id, vec!["<b>fatal</b>".to_owned()])).collect();
@@ -323,7 +323,7 @@ mod tests {
 
     #[test]
     fn a_service_that_keeps_crashing_shows_how_often_and_its_last_output() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let mailer =
             world.add_service("shop_mailer", 1).failed(1, "m1", 1, 50).failed(1, "m1", 1, 35).failed(1, "m1", 1, 20);
         mailer.failed(1, "m1", 1, 5).task(1, "m1", TaskState::Ready);
@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn tasks_without_a_node_say_what_is_missing() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let error = "no suitable node (scheduling constraints not satisfied on 1 node)";
         let search = world.add_service("shop_search", 2);
         search
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn a_task_that_waits_for_a_failover_is_a_warning() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("db", 1).waiting(1, "the volume data is moving to a standby");
         let found = only(&world);
         assert_eq!(
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn an_image_that_cannot_be_pulled_can_be_rolled_back() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let error = "manifest for cache:8 not found: manifest unknown";
         let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
         cache.rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
@@ -369,7 +369,7 @@ mod tests {
 
     #[test]
     fn a_second_rollback_is_not_advised() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
         let (state, started_at) = (UpdateState::RollbackCompleted, Timestamp(0));
         cache.with(|s| {
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn a_program_that_is_missing_is_named_without_the_steps_before() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 5);
         world.tasks[0].status.exit_code = None;
         world.tasks[0].status.reason = legacy::reason(
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn an_image_is_named_while_its_node_still_tries_to_pull_it() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("cache", 1).task(1, "m1", TaskState::Preparing);
         world.tasks[0].status.reason = legacy::reason("Get \"http://localhost:5999/v2/\": Connection refused");
         assert_eq!(only(&world).problem, "cache: the image cache:1 cannot be pulled");
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn a_missing_bind_source_is_named_with_its_node_whatever_its_path() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let error = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
         world.add_service("web", 1).rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
         let found = only(&world);
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn a_paused_update_is_a_problem_and_a_manual_rollback_is_none() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let status = |state, message: &str| UpdateStatus {
             state,
             started_at: Timestamp(1_800_000_000_000),
@@ -436,7 +436,7 @@ mod tests {
 
     #[test]
     fn a_paused_update_does_not_hide_an_outage() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let status = UpdateStatus {
             state: UpdateState::Paused,
             started_at: world.now,
@@ -453,7 +453,7 @@ mod tests {
     #[test]
     fn a_task_that_blocks_a_drain_does_not_hide_one_that_crashes() {
         let code = |crashes: bool| {
-            let mut world = World::new(&["m1", "w1"]);
+            let mut world = Sample::new(&["m1", "w1"]);
             world.node("w1").spec.availability = Availability::Drain;
             let web = world.add_service("web", 2).task(1, "w1", TaskState::Running);
             let web = web.waiting(1, "no suitable node (insufficient resources on 1 node)");

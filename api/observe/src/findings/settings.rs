@@ -81,11 +81,11 @@ fn finding<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     #[test]
     fn stored_mistakes_are_findings_and_an_open_route_fails() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 0);
         let labels = [("skep.route", "a.test"), ("skep.rebalanse", "auto"), ("skep.route.allowlist", "192.0.2.0/24")];
         world.services[0].spec.annotations.labels.extend(labels.map(|(key, value)| (key.into(), value.into())));
@@ -102,12 +102,12 @@ mod tests {
 
     #[test]
     fn a_stored_claim_with_a_misspelt_backup_is_a_finding() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         for (name, key) in [("data", "skep.bakup"), ("right", "skep.backup")] {
             let claim =
                 serde_json::json!({"kind": "PersistentVolumeClaim", "metadata": {"annotations": {key: "@daily"}}});
             world.documents.push(std::sync::Arc::new(Document {
-                id: skep_proto::model::DocumentId(1),
+                id: skep_proto::model::DocumentId(world.documents.len() as u128),
                 meta: skep_proto::model::Meta::default(),
                 path: Document::path("persistentvolumeclaims", "shop", name),
                 content: skep_proto::model::secret::SecretData(claim.to_string().into()),

@@ -122,11 +122,11 @@ mod tests {
     use skep_proto::model::container::MountKind;
 
     use super::*;
-    use crate::overview::testing::{Observed, World};
+    use crate::overview::testing::{Observed, Sample};
 
     /// The problems of two services that mount `source`, the second one on `node` and with `change`.
     fn problems(source: &str, node: &str, change: fn(&mut ServiceSpec)) -> Vec<String> {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.nodes.iter_mut().for_each(|node| node.description.local_volumes.push("media".into()));
         let kind = if source.starts_with('/') { MountKind::Bind } else { MountKind::Volume };
         let (source, target, consistency) = (source.to_owned(), "/data".to_owned(), String::new());

@@ -181,17 +181,17 @@ mod tests {
     use skep_proto::model::volume::Inherited;
 
     use super::*;
-    use crate::overview::testing::{Observed, World, failed_round, failure, volume};
+    use crate::overview::testing::{Observed, Sample, failed_round, failure, volume};
 
     /// The volume `data` on m1 has its standby on w1.
-    fn cluster() -> (World, ClusterVolume) {
-        let world = World::new(&["m1", "w1"]);
+    fn cluster() -> (Sample, ClusterVolume) {
+        let world = Sample::new(&["m1", "w1"]);
         let mut record = volume("data", &world.nodes[0], &[("skep.standby", "1"), ("skep.backup", "@daily")]);
         record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
         (world, record)
     }
 
-    fn problems(world: &World, record: &ClusterVolume) -> Vec<String> {
+    fn problems(world: &Sample, record: &ClusterVolume) -> Vec<String> {
         find(&world.overview(), record).iter().map(|found| format!("{:?}: {}", found.outcome, found.problem)).collect()
     }
 
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn a_silent_node_or_a_restore_does_not_hide_that_no_standby_can_take_over() {
-        let codes = |world: &World, record: &ClusterVolume| {
+        let codes = |world: &Sample, record: &ClusterVolume| {
             Vec::from_iter(find(&world.overview(), record).into_iter().map(|found| found.code))
         };
         let (mut world, mut record) = cluster();

@@ -148,7 +148,7 @@ mod tests {
     use skep_proto::model::status::{FilterCount, NodeNames};
 
     use super::*;
-    use crate::overview::testing::{Observed, World, volume};
+    use crate::overview::testing::{Observed, Sample, volume};
 
     fn on_w1() -> VolumeProblem {
         VolumeProblem::NodesUnsuitable {
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_finding_names_the_drain_and_offers_first_what_keeps_the_data() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.node("w1").spec.availability = Availability::Drain;
         let overview = world.overview();
         let drained = explain(&overview, "data", &on_w1());
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn a_standby_and_a_backup_are_offered_when_the_node_is_lost() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         world.node("w1").state = NodeState::Down;
         let commands = |record: &ClusterVolume| {
             let mut overview = world.overview();
@@ -195,7 +195,7 @@ mod tests {
         let rejections =
             Rejections { counts: vec![FilterCount { filter: Filter::Disk, nodes: 1, drivers: Vec::new() }] };
         let problem = VolumeProblem::NodesUnsuitable { nodes: NodeNames::one("w1"), rejections, move_failure: None };
-        let found = explain(&World::new(&["m1", "w1"]).overview(), "data", &problem);
+        let found = explain(&Sample::new(&["m1", "w1"]).overview(), "data", &problem);
         assert_eq!(found.short, "its volume data is on node w1, whose disk is full");
         assert_eq!(
             Vec::from_iter(found.advice.iter().map(|advice| &advice.command)),

@@ -74,7 +74,7 @@ mod tests {
     use skep_proto::model::transfer::{TransferReport, TransferStage};
 
     use super::*;
-    use crate::overview::testing::{Observed, World, failed_round, failure, volume};
+    use crate::overview::testing::{Observed, Sample, failed_round, failure, volume};
 
     fn samples(overview: &Overview) -> Vec<String> {
         let mut text = Text::default();
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn only_protected_volumes_have_metrics() {
-        let mut world = World::new(&["m1", "w1"]);
+        let mut world = Sample::new(&["m1", "w1"]);
         let report = TransferReport { stage: TransferStage::CaughtUp, ..failed_round("data", 7, "") };
         world.node("w1").description.transfers.push(report);
         let mut overview = world.overview();

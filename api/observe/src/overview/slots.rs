@@ -106,16 +106,16 @@ pub fn of_service(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{Observed, World};
+    use super::super::testing::{Observed, Sample};
     use super::*;
 
-    fn conditions(world: &World) -> Vec<Condition> {
+    fn conditions(world: &Sample) -> Vec<Condition> {
         world.overview().services[0].slots.iter().map(|slot| slot.condition).collect()
     }
 
     #[test]
     fn a_task_that_follows_several_failures_is_failing_until_it_is_stable() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let service = world.add_service("mailer", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20);
         service.task(1, "m1", TaskState::Running);
         assert_eq!(conditions(&world), [Condition::Failing]);
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn a_slot_keeps_failing_while_its_next_task_is_placed() {
         for (error, condition) in [("", Condition::Failing), ("no suitable node", Condition::Waiting)] {
-            let mut world = World::new(&["m1"]);
+            let mut world = Sample::new(&["m1"]);
             world.add_service("mailer", 1).failed(1, "m1", 1, 90).failed(1, "m1", 1, 70).waiting(1, error);
             assert_eq!(conditions(&world), [condition]);
         }
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_task_after_a_rollback_is_not_blamed_for_the_version_before_it() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let service = world.add_service("web", 1).failed(1, "m1", 1, 40).failed(1, "m1", 1, 20);
         service.with(|service| service.spec_version = 2).task(1, "m1", TaskState::Running);
         assert_eq!(conditions(&world), [Condition::Running]);
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_node_does_not_count_tasks_that_have_ended() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         let service = world.add_service("job", 3).failed(1, "m1", 1, 20).task(2, "m1", TaskState::Complete);
         service.task(3, "m1", TaskState::Running);
         assert_eq!(conditions(&world), [Condition::Failing, Condition::Completed, Condition::Running]);
@@ -151,14 +151,14 @@ mod tests {
 
     #[test]
     fn one_failure_is_not_a_problem_once_another_task_runs() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 20).task(1, "m1", TaskState::Running);
         assert_eq!(conditions(&world), [Condition::Running]);
     }
 
     #[test]
     fn a_slot_whose_task_failed_without_a_successor_is_failing() {
-        let mut world = World::new(&["m1"]);
+        let mut world = Sample::new(&["m1"]);
         world.add_service("once", 1).failed(1, "m1", 1, 20);
         assert_eq!(conditions(&world), [Condition::Failing]);
     }

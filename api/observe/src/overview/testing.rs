@@ -3,26 +3,35 @@
 use std::collections::BTreeMap;
 
 use skep_backend::control::ManagerStatus;
-pub use skep_backend::state::testing::World;
+use skep_backend::state::ClusterState;
+#[cfg(test)]
+pub use skep_core::world::sample::Sample;
 use skep_proto::model::transfer::{MoveFailure, TransferReport, TransferStage};
-use skep_proto::model::{ClusterVolume, Labels, Meta, Node, Timestamp, VolumeId};
+use skep_proto::model::{ClusterVolume, Labels, Meta, Node, NodeId, Timestamp, VolumeId};
 
 use super::Overview;
 
+#[cfg(test)]
 pub trait Observed {
     fn overview(&self) -> Overview;
 }
 
-impl Observed for World {
+#[cfg(test)]
+impl Observed for Sample {
     fn overview(&self) -> Overview {
-        let managers = self.nodes.iter().filter_map(|n| Some((n.id, n.manager?.address)));
-        let leader = self.nodes.iter().find(|n| n.manager.is_some() && !self.unreachable.contains(&n.id));
-        let status = |(id, address)| {
-            let reachable = !self.unreachable.contains(&id);
-            (id, ManagerStatus { leader: leader.is_some_and(|n| n.id == id), reachable, lags: false, address })
-        };
-        Overview::new(self, &managers.map(status).collect::<BTreeMap<_, _>>())
+        overview_of(&self.state(), &self.unreachable)
     }
+}
+
+/// The first manager that is not `unreachable` leads.
+pub fn overview_of(state: &dyn ClusterState, unreachable: &[NodeId]) -> Overview {
+    let managers = Vec::from_iter(state.nodes().iter().filter_map(|node| Some((node.id, node.manager?.address))));
+    let leader = managers.iter().map(|(id, _)| *id).find(|id| !unreachable.contains(id));
+    let status = |(id, address)| {
+        let reachable = !unreachable.contains(&id);
+        (id, ManagerStatus { leader: leader == Some(id), reachable, lags: false, address })
+    };
+    Overview::new(state, &managers.into_iter().map(status).collect::<BTreeMap<_, _>>())
 }
 
 /// The record of a volume at rest.

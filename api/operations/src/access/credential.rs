@@ -90,22 +90,22 @@ mod tests {
 
     use super::*;
     use skep_backend::stacks::Draft;
-    use skep_backend::state::testing::World;
+    use skep_core::world::sample::Sample;
     use skep_proto::model::secret::SecretData;
 
     #[test]
     fn a_credential_ends_with_its_time_and_its_document() {
         let with_token = || {
-            let mut world = World::new(&["m1"]);
+            let mut world = Sample::new(&["m1"]);
             world
                 .documents
                 .push(Arc::new(Draft::new(None, "tokens.skep//ci".into(), SecretData::default()).into_document()));
-            world
+            world.state()
         };
         let world = with_token();
         let terms = Terms::new(&world, &["tokens.skep//ci"], Some(Timestamp(100)));
         assert!(terms.hold(&world, Timestamp(99)) && !terms.hold(&world, Timestamp(100)));
-        assert!(!terms.hold(&World::new(&["m1"]), Timestamp(0)), "removed");
+        assert!(!terms.hold(&Sample::new(&["m1"]).state(), Timestamp(0)), "removed");
         assert!(!terms.hold(&with_token(), Timestamp(0)), "another token has its name");
     }
 

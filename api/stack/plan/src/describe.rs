@@ -11,9 +11,7 @@ use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::service::{PortConfig, PublishMode, UpdateOrder};
 use skep_proto::model::{Availability, Node, NodeState, ServiceMode, ServiceSpec};
 use skep_proto::settings::{Writer, find};
-
-/// Maximum number of names in a line.
-const MAX_NAMES: usize = 8;
+use skep_proto::text::listed;
 
 /// Names of the nodes on which a service's tasks can run.
 pub fn nodes(spec: &ServiceSpec, nodes: &[Arc<Node>]) -> Vec<String> {
@@ -25,18 +23,6 @@ pub fn nodes(spec: &ServiceSpec, nodes: &[Arc<Node>]) -> Vec<String> {
     let mut names = Vec::from_iter(nodes.iter().filter(takes).map(|node| node.description.hostname.clone()));
     names.sort();
     names
-}
-
-/// Joins names: `a`, `a or b`, `a, b or c`, `a, b and 20 more`.
-pub fn listed(names: &[String], word: &str) -> String {
-    match names {
-        [] => String::new(),
-        [name] => name.clone(),
-        names if names.len() > MAX_NAMES => {
-            format!("{} and {} more", names[..MAX_NAMES].join(", "), names.len() - MAX_NAMES)
-        }
-        [names @ .., last] => format!("{} {word} {last}", names.join(", ")),
-    }
 }
 
 pub fn lines(spec: &ServiceSpec, nodes: &[String]) -> Vec<String> {

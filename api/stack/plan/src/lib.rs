@@ -30,7 +30,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-pub use describe::listed;
 pub use difference::Difference;
 pub use memory::remembered;
 pub use observed::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};

@@ -7,9 +7,10 @@ use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::Dialect;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::task::RestartCondition;
+use skep_proto::text::listed;
 
 use super::directives::LifeCycle;
-use super::{Difference, Observed, Plan, Step, Wanted, listed};
+use super::{Difference, Observed, Plan, Step, Wanted};
 
 /// The spec of the files `of`, as it is compared with the cluster's.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {

@@ -69,7 +69,7 @@ fn displaced(service: &str, spec: &ServiceSpec, volume: &VolumeSeen, nodes: &[Ar
     let targets = describe::nodes(spec, nodes);
     let what = match spec.annotations.labels.get(VOLUME_POLICY_LABEL).map_or(FOLLOW, String::as_str) {
         FOLLOW if targets.is_empty() => "cannot move, because no other node does".to_owned(),
-        FOLLOW => format!("will move to {}", describe::listed(&targets, "or")),
+        FOLLOW => format!("will move to {}", skep_proto::text::listed(&targets, "or")),
         STAY => format!("stays there, because of {VOLUME_POLICY_LABEL}={STAY}"),
         _ => return None,
     };

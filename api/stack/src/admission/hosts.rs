@@ -6,8 +6,6 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
 
-use crate::observe::is_of;
-
 /// The hosts of routes and closed paths.
 pub struct Hosts {
     own: BTreeSet<String>,
@@ -21,7 +19,7 @@ impl Hosts {
             let routes = service.spec.routing();
             let served = routes.served.iter().map(|route| route.host.clone());
             let hosts = served.chain(routes.closed.iter().map(|address| address.host.clone()));
-            if is_of(&service.spec.annotations, stack) {
+            if service.spec.annotations.is_of(stack) {
                 own.extend(hosts);
             } else {
                 // Whoever answers for the host that a route asks decides who may enter.

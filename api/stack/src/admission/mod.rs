@@ -23,13 +23,13 @@ use crate::revisions;
 pub fn check(plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
     let warnings = pod_security::check(plan, wanted, state);
     plan.refusals.extend(reserved_names(plan));
-    state.trial().into_iter().for_each(|trial| order(&mut plan.steps, &*trial));
+    order(&mut plan.steps, &*state.trial());
     warnings
 }
 
 /// Puts the plan's changes in an order that works, and adds refusals and notes to it. Returns warnings.
 pub fn try_out(changes: &mut Vec<Change>, plan: &mut Plan, wanted: &Wanted, state: &dyn ClusterState) -> Vec<String> {
-    let Some(mut trial) = state.trial() else { return Vec::new() };
+    let mut trial = state.trial();
     let all = std::mem::take(changes);
     let counts = Vec::from_iter(all.chunk_by(Change::is_like).map(<[Change]>::len));
     let mut all = all.into_iter();

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use skep_backend::release::{ABANDONED_AFTER, StoredRelease};
 use skep_backend::stacks::{Action, Draft, Step};
 use skep_backend::state::ClusterState;
 use skep_proto::model::document::records::{ApplyRecord, ApplyStage};
@@ -21,7 +22,6 @@ use skep_proto::model::{Document, Timestamp};
 
 use crate::change::{Change, Object};
 use crate::pods;
-use crate::release::{ABANDONED_AFTER, StoredRelease, undo};
 
 /// Targets in one plan.
 const BATCH: usize = 64;
@@ -97,7 +97,7 @@ impl Record {
             undo.began = Some(self.document.meta.created_at);
             undo.versions.clone_from(&self.apply.undone_versions);
             undo.apply = (!self.is_open()).then_some(self.number);
-            let failed = self.apply.failures.first().and_then(|why| undo::abort(state, &one, why));
+            let failed = self.apply.failures.first().and_then(|why| one.abort(state, why));
             Some(failed.unwrap_or_else(|| one.with_state(one.release.state.clone())))
         });
         Step::Together(converted.into_iter().chain([remove(&self.document)]).collect())

@@ -7,7 +7,6 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::sent_files::{SentFiles, SentPart};
 
 use crate::StackError;
-use crate::observe::is_of;
 use crate::revisions::History;
 
 #[derive(Debug, Default)]
@@ -23,7 +22,7 @@ pub struct Known {
 impl Known {
     pub fn of(state: &dyn ClusterState, stack: &str) -> Result<Self, StackError> {
         let mut known = Self::default();
-        for service in state.services().iter().filter(|service| is_of(&service.spec.annotations, stack)) {
+        for service in state.services().iter().filter(|service| service.spec.annotations.is_of(stack)) {
             for mount in service.spec.task.containers.iter().flat_map(|container| &container.mounts) {
                 let key = (service.spec.annotations.name.clone(), mount.target.clone());
                 known.present.extend(mount.sent_files().map(|files| (key, files.clone())));

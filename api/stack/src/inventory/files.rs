@@ -3,10 +3,10 @@
 use serde::Deserialize;
 use skep_backend::ControlError;
 use skep_backend::state::ClusterState;
-use skep_plan::listed;
 use skep_proto::model::stack::files::{FileCall, FileOperation, FileRoot};
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{NodeId, NodeState};
+use skep_proto::text::listed;
 
 use super::{known, reported};
 use crate::StackError;

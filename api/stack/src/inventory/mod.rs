@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, documents};
-use skep_plan::{Wanted, listed};
+use skep_plan::Wanted;
 use skep_proto::model::stack::storage::{Origin, StackStorage, Storage, StorageKind};
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::survey::StorageOrder;
 use skep_proto::model::{NodeId, NodeState, ServiceSpec};
+use skep_proto::text::listed;
 
 pub use self::files::{FileName, locate};
 use crate::StackError;
-use crate::observe::is_of;
 
 /// How long a node may take to report that a volume is gone.
 const REPORT: Duration = Duration::from_secs(20);
@@ -39,7 +39,7 @@ pub(crate) fn known(state: &dyn ClusterState, stack: &str) -> Result<StackStorag
     let mut storage = state.stack(stack).map_err(|error| StackError::Invalid(error.to_string()))?.storage;
     let services = state.services();
     let specs = services.iter().map(|service| &service.spec);
-    storage.record(specs.filter(|spec| spec.storage.is_some() && is_of(&spec.annotations, stack)));
+    storage.record(specs.filter(|spec| spec.storage.is_some() && spec.annotations.is_of(stack)));
     Ok(storage)
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn after(wanted: &Wanted, state: &dyn ClusterState) -> Result<StackSt
 /// When the stack's document cannot be read.
 pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackError> {
     let mut users = BTreeMap::<String, BTreeSet<String>>::new();
-    for service in state.services().iter().filter(|service| is_of(&service.spec.annotations, stack)) {
+    for service in state.services().iter().filter(|service| service.spec.annotations.is_of(stack)) {
         for storage in Storage::of_service(&service.spec) {
             users.entry(storage.key().to_owned()).or_default().insert(service.spec.annotations.name.clone());
         }

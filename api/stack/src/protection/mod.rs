@@ -31,15 +31,15 @@ use skep_backend::exposure::{Exposure, data};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::documents;
-use skep_plan::{Wanted, listed};
+use skep_plan::Wanted;
 use skep_proto::labels::{BACKUP_LABEL, DOCUMENT_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
 use skep_proto::model::stack::points::{self, Points, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::{self, Stack, StackChange, policy};
 use skep_proto::model::{Service, ServiceSpec};
+use skep_proto::text::listed;
 
-use crate::observe::is_of;
 use crate::settings::require_managers;
 use crate::{StackError, is_stack_name};
 
@@ -239,7 +239,7 @@ pub(crate) fn check_limited(
 /// Without those of `skep service run`.
 fn services(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
     let mut all = state.services();
-    all.retain(|one| is_of(&one.spec.annotations, stack) && !one.spec.annotations.labels.contains_key(RUN_OF_LABEL));
+    all.retain(|one| one.spec.annotations.is_of(stack) && !one.spec.annotations.labels.contains_key(RUN_OF_LABEL));
     all
 }
 

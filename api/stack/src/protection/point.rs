@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_backend::release::with_network_names;
 use skep_backend::state::ClusterState;
 use skep_docker_json::as_json;
 use skep_docker_json::credentials::Credentials;
@@ -16,7 +17,6 @@ use skep_proto::model::{FileKind, Labels, NetworkSpec, SecretSpec, ServiceSpec};
 
 use super::{failed, services};
 use crate::messages::{Base64, FileContent};
-use crate::observe::{is_of, with_network_names};
 use crate::revisions::History;
 use crate::{Request, StackError};
 
@@ -112,11 +112,8 @@ impl Point {
             attached.contains(&network.spec.annotations.name)
                 && !["host", "bridge", "none"].contains(&&*network.spec.annotations.name)
         }) {
-            let all = if is_of(&network.spec.annotations, stack) {
-                &mut wanted.networks
-            } else {
-                &mut point.external_networks
-            };
+            let all =
+                if network.spec.annotations.is_of(stack) { &mut wanted.networks } else { &mut point.external_networks };
             all.entry(network.spec.annotations.name.clone()).or_insert_with(|| network.spec.clone());
         }
         wanted.external_networks = point.external_networks.keys().cloned().collect();
@@ -143,7 +140,7 @@ impl Point {
             };
             // A route may name a secret that does not exist.
             let Some((annotations, templating, data)) = found else { continue };
-            let has_content = is_of(&annotations, &wanted.name);
+            let has_content = annotations.is_of(&wanted.name);
             let declared = wanted.files.iter().find(|file| {
                 has_content
                     && file.has_content

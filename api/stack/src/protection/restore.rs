@@ -25,7 +25,7 @@ use tokio::time::sleep;
 use super::keeper::{Run, is_temporary};
 use super::point::{Part, Point};
 use super::{copy, failed, guards, placement, services};
-use crate::observe::{self, is_of};
+use crate::observe;
 use crate::release;
 use crate::{Request, StackError};
 
@@ -214,7 +214,7 @@ impl Run {
     /// Returns when their tasks have ended, except on lost nodes.
     async fn remove_services(&self) -> Result<(), StackError> {
         self.stacks()?.cancel(&self.stack).await?;
-        let is_own = |service: &Arc<Service>| is_of(&service.spec.annotations, &self.stack);
+        let is_own = |service: &Arc<Service>| service.spec.annotations.is_of(&self.stack);
         for service in self.control.current_state().await?.services().into_iter().filter(is_own) {
             self.work()?;
             match self.control.remove_service(&service.id.to_string()).await {
@@ -305,7 +305,7 @@ fn decide(job: &Job, restore: &Restore, point: &Point, state: &dyn ClusterState)
         if restore.paths.is_empty() {
             shared.extend(
                 users
-                    .any(|user| !is_of(&user.spec.annotations, &point.wanted.name) && part.is_written_by(&user.spec))
+                    .any(|user| !user.spec.annotations.is_of(&point.wanted.name) && part.is_written_by(&user.spec))
                     .then(|| part.record.clone()),
             );
         } else if let (Some(user), Some(_)) = (users.next(), &part.folder) {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_backend::release::{Earlier, Member, Replaced, STARTED, next_number, with_network_names};
 use skep_backend::state::ClusterState;
 use skep_plan::{Plan, Step};
 use skep_proto::model::dependency::Condition;
@@ -12,13 +13,10 @@ use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
-use super::judge::{Member, STARTED};
-use super::undo::{Earlier, Replaced};
 use super::{Beginnings, StoredRelease};
-use crate::change::Spec;
 use crate::revisions::History;
 use crate::takeover::Takeover;
-use crate::{Accepted, Answer, Request, observe};
+use crate::{Accepted, Answer, Request};
 
 /// Bytes of a plan, and warnings, that are stored.
 const MAX_PLAN: usize = 32 << 10;
@@ -47,7 +45,7 @@ impl Number {
     /// `same` is the last revision, if the apply only repeats it.
     pub fn of(state: &dyn ClusterState, stack: &str, history: &History, same: Option<u64>) -> Self {
         let (mut others, next, is_first) =
-            (StoredRelease::all(state, stack), super::next_number(state, stack), history.next_number() == 1);
+            (StoredRelease::all(state, stack), next_number(state, stack), history.next_number() == 1);
         let last = others.pop().map(|last| last.release);
         // An undo of the stack's other files stays unknown to plans until a later number exists.
         let hides_undo = |number| others.iter().any(|one| one.undo().is_some_and(|undo| undo.apply > Some(number)));
@@ -108,16 +106,14 @@ impl NewRelease {
         let is_concerned = |name: &String| {
             request.wanted.services.contains_key(name) || accepted.awaited.contains(name) || removed.contains(&name)
         };
-        let has_data = state
-            .services()
-            .iter()
-            .any(|one| observe::is_of(&one.spec.annotations, &plan.stack) && one.spec.task.holds_data());
+        let has_data =
+            state.services().iter().any(|one| one.spec.annotations.is_of(&plan.stack) && one.spec.task.holds_data());
         let all = StoredRelease::all(state, &plan.stack);
         let is_replaced = |one: &StoredRelease| number.is_first || one.release.number == number.release;
         let open = all.iter().filter(|one| one.release.state.is_open());
         for other in open.filter(|one| is_replaced(one) || one.release.services.keys().any(is_concerned)) {
             // A script may apply again as soon as it sees the tasks run.
-            let is_serving = other.is_serving(state, now.after(STARTED));
+            let is_serving = state.release_status(other, now.after(STARTED)).is_serving;
             if !is_replaced(other) {
                 release.supersedes.insert(other.release.number, is_serving);
             }
@@ -141,7 +137,7 @@ impl NewRelease {
             replaced.retain(|_, one| {
                 has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created)
             });
-            let inherited = Replaced::all(state, other).into_iter().filter(|(_, one)| !has_served(&one.name));
+            let inherited = super::replaced::all(state, other).into_iter().filter(|(_, one)| !has_served(&one.name));
             replaced.extend(inherited.map(|(_, one)| (one.key(), one)));
         }
         let replaced = Vec::from_iter(replaced.into_values());
@@ -163,7 +159,7 @@ impl NewRelease {
 /// See [`Release::one_offs`]. A file does not say what runs only once, so this goes by what the service has done.
 fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn ClusterState) -> BTreeSet<String> {
     let mut present = state.services();
-    present.retain(|one| observe::is_of(&one.spec.annotations, &plan.stack));
+    present.retain(|one| one.spec.annotations.is_of(&plan.stack));
     // A first release has nothing to undo, and fails with any of its services.
     if present.is_empty() && replaced.is_empty() {
         return BTreeSet::new();
@@ -215,7 +211,7 @@ fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
     let (name, earlier) = match step {
         Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
             let service = state.service_named(name)?;
-            let spec = Box::new(Spec(observe::with_network_names(&service.spec, state)));
+            let spec = Box::new(with_network_names(&service.spec, state));
             let has_completed = crate::one_offs::has_completed(&service, state);
             (name, Earlier::Service { spec, has_completed, was_running: is_running(&service, state) })
         }

@@ -110,7 +110,11 @@ pub async fn misdirected(surveys: &dyn Surveys, state: &dyn ClusterState, wanted
         let message = format!(
             "{name} does not listen on port {port}{}, so a route or published port would stop working: correct it, or add \
              --force",
-            if open.is_empty() { String::new() } else { format!(" but on {}", skep_plan::listed(&numbers, "and")) }
+            if open.is_empty() {
+                String::new()
+            } else {
+                format!(" but on {}", skep_proto::text::listed(&numbers, "and"))
+            }
         );
         Some(Refusal { about: name.clone(), message })
     };

@@ -1,7 +1,11 @@
 //! What a scenario cannot show. The verdicts and undos themselves are in `tests/scenarios/cases/undo`.
 
+use std::time::Duration;
+
 use skep_operations::listeners::DeadRoute;
 use skep_proto::model::NodeId;
+use skep_proto::model::document::Kind;
+use skep_proto::model::stack::release::Failure;
 use skep_proto::model::survey::FoundContainer;
 
 use super::*;
@@ -61,13 +65,6 @@ fn a_route_to_a_closed_port_is_shown_with_the_open_one() {
     assert_eq!(note("a.test", &[]), None);
     assert_eq!(note("'a.test -> 8080'", &[8080, 9090]), None);
     assert_eq!(note("{host: a.test, redirect-to: 'https://b.test'}", &[8080]), None);
-}
-
-#[test]
-fn the_progress_of_an_update_counts_the_old_tasks() {
-    assert_eq!(status::with_old_tasks(0, "exited with 1"), "exited with 1");
-    assert_eq!(status::with_old_tasks(1, ""), "1 old task still runs");
-    assert_eq!(status::with_old_tasks(2, "exited with 1"), "2 old tasks still run; new version: exited with 1");
 }
 
 /// A failed release that has stopped a container of Compose with the image `db:1`.

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use skep_plan::listed;
 use skep_proto::model::{ServiceMode, ServiceSpec};
+use skep_proto::text::listed;
 
 use super::Project;
 

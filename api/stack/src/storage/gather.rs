@@ -98,7 +98,7 @@ impl Resolver<'_> {
             remarks.warnings.push(format!(
                 "the image of {} cannot be found: check its name and tag, or add --with-registry-auth; if it runs \
                  anyway, a new VOLUME that the file does not name starts empty with each task",
-                skep_plan::listed(&unread, "and")
+                skep_proto::text::listed(&unread, "and")
             ));
         }
         Ok((request, remarks))

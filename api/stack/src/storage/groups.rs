@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::{GroupFit, ServiceGroup};
-use skep_plan::listed;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::SLOT;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceSpec};
+use skep_proto::text::listed;
 
 use super::devices::devices;
 use super::{Project, Shared, Tie, constraints};

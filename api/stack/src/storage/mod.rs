@@ -39,7 +39,7 @@ use std::sync::Arc;
 
 use skep_backend::state::ClusterState;
 use skep_plan::checkout::Checkout;
-use skep_plan::{How, Prune, Refusal, Wanted, listed};
+use skep_plan::{How, Prune, Refusal, Wanted};
 use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::container::Mount;
 use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
@@ -47,9 +47,9 @@ use skep_proto::model::stack::storage::{StackStorage, slug};
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::model::task::Placement;
 use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
+use skep_proto::text::listed;
 
 use self::empty_start::EmptyStart;
-use crate::observe::is_of;
 use crate::takeover::Takeover;
 pub use gather::Resolver;
 
@@ -189,7 +189,7 @@ impl Tie {
 impl<'a> Project<'a> {
     fn of(wanted: &'a Wanted, checkout: &'a Checkout, state: &'a dyn ClusterState, facts: &'a Facts) -> Self {
         let mut existing = state.services();
-        existing.retain(|service| is_of(&service.spec.annotations, &wanted.name));
+        existing.retain(|service| service.spec.annotations.is_of(&wanted.name));
         let by_name: BTreeMap<&String, _> = existing.iter().map(|one| (&one.spec.annotations.name, one)).collect();
         let nodes = state.nodes();
         let suitable = |placement: &Placement, needs: &[skep_proto::model::node::Allowance]| {

@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
 use skep_plan::checkout::Digests;
-use skep_plan::{Loss, Wanted, listed};
+use skep_plan::{Loss, Wanted};
 use skep_proto::command_line::quote;
 use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
 use skep_proto::model::survey::{Survey, SurveyQuery};
+use skep_proto::text::listed;
 
 use crate::revisions::History;
 

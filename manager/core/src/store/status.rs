@@ -185,7 +185,7 @@ impl State {
         Explanation { text: reason.map(ToString::to_string).unwrap_or_default(), code: self.code(reason) }
     }
 
-    fn code<T: WireForm>(&self, value: Option<&T>) -> Code {
+    pub(super) fn code<T: WireForm>(&self, value: Option<&T>) -> Code {
         Code(convert::encode_code(value.filter(|_| self.supports(Feature::StatusCodes))))
     }
 }

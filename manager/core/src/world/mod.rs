@@ -4,6 +4,7 @@
 
 mod planners;
 pub mod pods;
+pub mod sample;
 mod stacks;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The backend in memory, for tests of the API.
+//! The backend for tests of the API: a real manager, and engines in memory.
 
 pub mod cluster;
 pub mod engine;

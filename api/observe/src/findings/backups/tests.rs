@@ -3,13 +3,13 @@ use skep_proto::model::transfer::MoveFailure;
 
 use super::*;
 use crate::findings::{Outputs, find, summary};
-use crate::overview::testing::{Observed, World, failure, volume};
+use crate::overview::testing::{Observed, Sample, failure, volume};
 
 const HOUR: u64 = 3_600_000;
 
 /// The volume `data` has been backed up daily for a month, last `age` hours ago.
 fn cluster(age: u64, change: impl FnOnce(&mut BackupHistory)) -> Overview {
-    let world = World::new(&["m1"]);
+    let world = Sample::new(&["m1"]);
     let last = Some(SavedBackup { at: Timestamp(world.now.0 - age * HOUR), ..SavedBackup::default() });
     let scheduled_since = Timestamp(world.now.0 - 720 * HOUR);
     let mut history = BackupHistory { scheduled_since, last, ..BackupHistory::default() };

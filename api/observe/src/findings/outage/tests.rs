@@ -6,27 +6,27 @@ use skep_proto::model::status::TaskPhase;
 
 use super::*;
 use crate::findings::{self, Outputs};
-use crate::overview::testing::{Observed, World};
+use crate::overview::testing::{Observed, Sample};
 
 /// The findings about services.
-fn problems(world: &World) -> Vec<String> {
+fn problems(world: &Sample) -> Vec<String> {
     let found = findings::find(&world.overview(), &Outputs::new());
     let of_services = found.into_iter().filter(|one| matches!(one.subject, findings::Subject::Service(_)));
     of_services.map(|finding| finding.problem).collect()
 }
 
-fn pass(world: &mut World, seconds: u64) {
+fn pass(world: &mut Sample, seconds: u64) {
     world.now.0 += seconds * 1000;
 }
 
-fn web(node: &str, state: TaskState) -> World {
-    let mut world = World::new(&["m1", "w1"]);
+fn web(node: &str, state: TaskState) -> Sample {
+    let mut world = Sample::new(&["m1", "w1"]);
     world.add_service("web", 1).task(1, node, state);
     world
 }
 
 /// Ends the newest task now. Returns its replacement.
-fn replace(world: &mut World, state: TaskState) -> &mut Task {
+fn replace(world: &mut Sample, state: TaskState) -> &mut Task {
     let (now, old) = (world.now, world.tasks.last_mut().unwrap());
     let mut new = old.clone();
     (old.desired, old.status.state, old.status.at, old.meta.updated_at) = (TaskState::Shutdown, state, now, now);
@@ -50,7 +50,7 @@ fn a_task_that_is_stuck_in_any_state_is_named_after_a_minute() {
 
 #[test]
 fn the_late_stop_of_a_task_on_a_lost_node_does_not_restart_the_minute() {
-    let mut world = World::new(&["m1", "w1"]);
+    let mut world = Sample::new(&["m1", "w1"]);
     let web = world.add_service("web", 1).with(|service| service.spec.task.restarts_in_place = true);
     web.task(1, "w1", TaskState::Running);
     pass(&mut world, 600);
@@ -76,7 +76,7 @@ fn a_failed_attempt_does_not_restart_the_minute_and_an_update_does() {
     }
 }
 
-fn update(world: &mut World, replicas_before: u64) {
+fn update(world: &mut Sample, replicas_before: u64) {
     let web = &mut world.services[0];
     let mut spec = web.spec.clone();
     spec.mode = ServiceMode::Replicated { replicas: replicas_before };
@@ -132,7 +132,7 @@ fn one_crash_after_a_long_life_and_old_failures_are_no_outage() {
     replace(&mut world, TaskState::Failed);
     assert_eq!(problems(&world), [""; 0]);
 
-    let mut world = World::new(&["m1"]);
+    let mut world = Sample::new(&["m1"]);
     world.add_service("web", 1).failed(1, "m1", 1, 7200).task(1, "m1", TaskState::Starting);
     assert_eq!(problems(&world), [""; 0]);
 }
@@ -229,7 +229,7 @@ fn an_update_of_tasks_without_a_node_does_not_interrupt_the_finding() {
 #[test]
 fn a_late_task_with_data_is_reported_as_still_starting_and_its_log_comes_first() {
     let mount = r#"{"kind": "Volume", "source": "data", "target": "/d", "read_only": false, "consistency": ""}"#;
-    let mut world = World::new(&["m1"]);
+    let mut world = Sample::new(&["m1"]);
     let db = world
         .add_service("db", 1)
         .updated(|spec| spec.task.containers[0].mounts.push(serde_json::from_str(mount).unwrap()));

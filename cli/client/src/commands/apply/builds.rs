@@ -38,7 +38,7 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
     for (mut build, positions) in builds {
         let services = || positions.iter().map(|position| &stack.parts.services[*position]);
         let (images, keys): (Vec<_>, Vec<_>) = services().map(|one| (image_of(one), one.key.clone())).unzip();
-        let keys = skep_plan::listed(&keys, "and");
+        let keys = skep_proto::text::listed(&keys, "and");
         build.tags.extend(images.iter().filter(|image| **image != images[0]).cloned());
         if !is_quiet {
             eprintln!("building {} for {keys}", images[0]);

@@ -407,7 +407,7 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
 
 /// Such as when the variables of staging are applied to production. A script only gets a warning.
 fn may_drop(hosts: &[String], can_ask: bool) -> anyhow::Result<()> {
-    let text = format!("after this apply, the stack no longer serves {}", skep_plan::listed(hosts, "and"));
+    let text = format!("after this apply, the stack no longer serves {}", skep_proto::text::listed(hosts, "and"));
     match can_ask {
         _ if hosts.is_empty() => {}
         true => ensure!(super::confirm(&format!("{}.", super::capitalized(&text)))?, "nothing was changed"),

@@ -1,376 +1,230 @@
-//! A cluster in memory, which acts like managers without Raft and without delays.
+//! A real manager with its log in memory. Its nodes have no agents: [`agents`] runs their tasks on fake engines.
 
-mod control;
+mod absent;
+mod agents;
 mod swarm;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::stream::{BoxStream, StreamExt};
-use skep_backend::control::*;
-use skep_backend::usage::{EndpointUsage, NetworkUsage, ServiceUsage};
-use skep_backend::{BoxDuplex, ControlError, ControlPlane, Engine, Swarm};
+use rand::SeedableRng;
+use skep_backend::ControlPlane;
+use skep_backend::remote::EngineStreams;
+use skep_core::allocator::Allocator;
+use skep_core::reconcile::{Env, Planner};
 use skep_docker as docker;
+use skep_identity::{Connector, LiveIdentity, Revoked};
+use skep_manager::dispatcher::Timing;
+use skep_manager::raft::disk::memory::Memory;
+use skep_manager::raft::proposer::Limits;
+use skep_manager::raft::{self, Proposer};
+use skep_manager::rpc::inlet::Inlet;
+use skep_manager::store::{Change, Codec, Group, Outcome, Proposals, Propose, State};
+use skep_manager::{Config, Manager, ManagerDeps, NewCluster, StackParts, Ways, ca};
 use skep_operations::Backend;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
-use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, TaskOwner};
-use skep_proto::model::network::Subnet;
-use skep_proto::model::node::ManagerMembership;
-use skep_proto::model::service::{Endpoint, PreviousSpec, ServiceMode, UpdateState, UpdateStatus, VirtualIp};
-use skep_proto::model::session::TaskVitals;
+use skep_proto::model::feature::CLUSTER_VERSION;
+use skep_proto::model::node::{ManagerMembership, WireGuard};
 use skep_proto::model::task::Platform;
-use skep_proto::model::*;
-use tokio::sync::broadcast;
+use skep_proto::model::{
+    Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerId, Meta, Node, NodeDescription, NodeId,
+    NodeRole, NodeSpec, NodeState,
+};
 
+use self::absent::Absent;
 use self::swarm::Handle;
-use super::engine::{FakeEngine, run_task_container};
-use super::now;
+use super::engine::FakeEngine;
+use super::{eventually, now};
 
-#[derive(Default)]
-struct State {
-    index: u64,
-    last_id: u128,
-    cluster: Option<Cluster>,
-    nodes: BTreeMap<NodeId, Node>,
-    services: BTreeMap<ServiceId, Service>,
-    tasks: BTreeMap<TaskId, Task>,
-    networks: BTreeMap<NetworkId, Arc<Network>>,
-    secrets: BTreeMap<SecretId, Arc<Secret>>,
-    configs: BTreeMap<ConfigId, Arc<Config>>,
-}
+const CLUSTER: ClusterId = ClusterId(1);
 
-impl State {
-    fn new_id(&mut self) -> u128 {
-        self.last_id += 1;
-        // Spreads the ids over the whole range, so that they share no prefix.
-        self.last_id.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835)
-    }
-
-    fn meta(&mut self) -> Meta {
-        self.index += 1;
-        Meta { version: Version(self.index), created_at: now(), updated_at: now() }
-    }
-
-    fn touch(&mut self, meta: &mut Meta, at: Version) -> Result<(), ControlError> {
-        if meta.version != at {
-            return Err(ControlError::OutOfSequence);
-        }
-        self.index += 1;
-        meta.version = Version(self.index);
-        meta.updated_at = now();
-        Ok(())
-    }
-}
-
-/// Nodes with their engines. The first node is the manager whose API is tested.
+/// Hosts with their engines. The first one is the manager whose API is tested.
 pub struct World {
-    state: Mutex<State>,
-    engines: BTreeMap<NodeId, Arc<FakeEngine>>,
-    own_node: NodeId,
-    started: broadcast::Sender<TaskView>,
-}
-
-fn not_found<T>(kind: &'static str, reference: &str) -> Result<T, ControlError> {
-    Err(ControlError::NotFound { kind, reference: reference.to_owned() })
-}
-
-/// Finds one of `items` by id, name or prefix.
-fn find<'a, T>(
-    kind: &'static str,
-    reference: &str,
-    items: impl Iterator<Item = (String, String, &'a T)>,
-) -> Result<&'a T, ControlError> {
-    let items: Vec<_> = items.collect();
-    if let Some((_, _, item)) = items.iter().find(|(id, name, _)| id == reference || name == reference) {
-        return Ok(item);
-    }
-    let prefixed: Vec<_> = items.iter().filter(|(id, ..)| id.starts_with(reference)).collect();
-    match prefixed[..] {
-        [(_, _, item)] => Ok(item),
-        [] => not_found(kind, reference),
-        _ => Err(ControlError::Ambiguous { kind, reference: reference.to_owned(), matches: prefixed.len() }),
-    }
-}
-
-fn selected(
-    filter: &ObjectFilter,
-    id: &str,
-    annotations: &Annotations<impl std::borrow::Borrow<skep_proto::model::Labels>>,
-) -> bool {
-    let prefix = |set: &std::collections::BTreeSet<String>, text: &str| {
-        set.is_empty() || set.iter().any(|p| text.starts_with(p.as_str()))
-    };
-    prefix(&filter.ids, id)
-        && prefix(&filter.names, &annotations.name)
-        && filter.labels.iter().all(|want| match want.split_once('=') {
-            Some((k, v)) => annotations.labels.borrow().get(k).is_some_and(|x| x == v),
-            None => annotations.labels.borrow().contains_key(want),
-        })
-}
-
-/// The endpoint as the allocator would set it: the requested ports, and virtual addresses.
-fn allocate_endpoint(spec: &ServiceSpec, networks: &BTreeMap<NetworkId, Arc<Network>>) -> Endpoint {
-    let ports = spec.endpoint.iter().flat_map(|e| e.ports.clone()).collect::<Vec<_>>();
-    let ingress = networks.values().filter(|n| n.spec.ingress && !ports.is_empty()).map(|n| n.id);
-    let joined = spec.task.networks.iter().filter_map(|n| n.target.parse().ok());
-    let address = "10.0.0.4/24".parse().unwrap();
-    let virtual_ips: Vec<_> = ingress.chain(joined).map(|network| VirtualIp { network, address }).collect();
-    let resolved = if virtual_ips.is_empty() { None } else { spec.endpoint.clone() };
-    Endpoint { spec: resolved, ports, virtual_ips }
-}
-
-/// `web.1.ID`; a global service has the node in place of the slot.
-fn container_name(task: &Task) -> String {
-    let slot = if task.slot == 0 { task.node.unwrap().to_string() } else { task.slot.to_string() };
-    format!("{}.{slot}.{}", task.service_name, task.id)
+    hosts: Vec<(Node, Arc<FakeEngine>)>,
+    identity: LiveIdentity,
+    root_ca: RootCa,
+    tokens: JoinTokens,
+    folder: tempfile::TempDir,
+    manager: Mutex<Option<Arc<Manager>>>,
 }
 
 impl World {
     /// Hosts with these names, without a cluster.
     pub fn new(names: &[&str]) -> Arc<Self> {
-        let mut state = State::default();
-        let mut engines = BTreeMap::new();
-        let mut own_node = None;
-        for (i, name) in names.iter().enumerate() {
-            let id = NodeId(state.new_id());
-            own_node.get_or_insert(id);
-            engines.insert(id, FakeEngine::new(name));
-            let address = [10, 99, 0, u8::try_from(i).unwrap() + 1];
-            let meta = state.meta();
-            let manager = i == 0;
-            state.nodes.insert(
-                id,
-                Node {
-                    id,
-                    meta,
-                    spec: NodeSpec {
-                        annotations: Annotations::default(),
-                        role: if manager { NodeRole::Manager } else { NodeRole::Worker },
-                        availability: Availability::Active,
-                    },
-                    index: u16::try_from(i).unwrap(),
-                    description: NodeDescription {
-                        hostname: (*name).to_owned(),
-                        platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
-                        nano_cpus: 4_000_000_000,
-                        memory: 25_276_067_840,
-                        engine_version: "20.10.24+dfsg1".into(),
-                        plugins: ["awslogs", "fluentd", "gcplogs"].map(|n| ("Log".to_owned(), n.to_owned())).into(),
-                        ..NodeDescription::default()
-                    },
-                    state: NodeState::Ready,
-                    message: String::new(),
-                    address: Some(address.into()),
-                    manager: manager
-                        .then(|| ManagerMembership { raft_id: 1, address: SocketAddr::from((address, 2377)) }),
-                },
-            );
-        }
+        let life = ClusterSpec::default().cert_expiry;
+        let ca::Bootstrap { root, tokens, credentials } =
+            ca::bootstrap(CLUSTER, now(), life, &mut rand::rngs::StdRng::from_os_rng()).unwrap();
+        let host = |(name, index): (&&str, u8)| {
+            let id = if index == 0 { credentials.identity.node } else { NodeId::random(&mut rand::rng()) };
+            (node(id, name, index), FakeEngine::new(name))
+        };
+        let hosts = names.iter().zip(0..).map(host).collect();
+        let identity = LiveIdentity::new(credentials, Revoked::default(), Arc::new(now));
         Arc::new(Self {
-            state: Mutex::new(state),
-            engines,
-            own_node: own_node.unwrap(),
-            started: broadcast::Sender::new(64),
+            hosts,
+            identity,
+            root_ca: root,
+            tokens,
+            folder: tempfile::tempdir().unwrap(),
+            manager: Mutex::default(),
         })
     }
 
-    /// Hosts in a cluster with its ingress network.
+    /// Hosts in a cluster.
     pub async fn ready(names: &[&str]) -> Arc<Self> {
         let world = Self::new(names);
         world.create_cluster(ClusterSpec::default()).await;
         world
     }
 
-    async fn create_cluster(&self, spec: ClusterSpec) {
-        {
-            let mut state = self.state.lock().unwrap();
-            let (id, meta) = (ClusterId(state.new_id()), state.meta());
-            state.cluster = Some(Cluster {
-                id,
-                meta,
-                spec,
-                root_ca: RootCa { certificates: include_str!("../root.pem").into(), key: String::new() },
-                join_tokens: JoinTokens { worker: "SWMTKN-1-w".into(), manager: "SWMTKN-1-m".into() },
-                address_pools: vec!["10.0.0.0/8".parse().unwrap()],
-                subnet_size: 24,
-                data_path_port: 4789,
-                format: 1,
-                unlock: None,
-                rotation: None,
-                ingress_removed: false,
-                backup_targets: Vec::new(),
-                state_backups: None,
-                gateway: None,
-                infra: None,
-            });
-        }
-        let annotations = Annotations { name: "ingress".into(), ..Annotations::default() };
-        self.create_network(NetworkSpec { annotations, ingress: true, ..NetworkSpec::default() }).await.unwrap();
+    pub fn control(&self) -> Option<Arc<dyn ControlPlane>> {
+        Some(self.manager()?.control())
     }
 
     pub fn engine(&self, name: &str) -> Arc<FakeEngine> {
-        let state = self.state.lock().unwrap();
-        let node = state.nodes.values().find(|n| n.description.hostname == name).unwrap();
-        self.engines[&node.id].clone()
+        self.hosts.iter().find(|(node, _)| node.description.hostname == name).unwrap().1.clone()
     }
 
     pub fn router(self: &Arc<Self>) -> axum::Router {
-        let last_id = std::sync::atomic::AtomicU8::new(0);
+        let last_id = AtomicU8::new(0);
         let host = docker::Host {
             version: "0.1.0".into(),
             git_commit: "abcdef".into(),
             build_time: "2026-11-21T00:00:00Z".into(),
             new_id: Arc::new(move || {
-                let n = last_id.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-                ContainerId([n.wrapping_mul(37).wrapping_add(1); 32])
+                ContainerId([last_id.fetch_add(1, Ordering::SeqCst).wrapping_mul(37).wrapping_add(1); 32])
             }),
         };
         let shared = Arc::new(Handle(self.clone()));
         let backend = Backend {
             swarm: shared.clone(),
-            engine: self.engines[&self.own_node].clone(),
-            remote: Arc::new(docker::HttpEngines::new(Arc::new(shared as Arc<dyn skep_backend::Swarm>))),
+            engine: self.hosts[0].1.clone(),
+            remote: Arc::new(docker::HttpEngines::new(shared as Arc<dyn EngineStreams>)),
             clock: Arc::new(now),
             requests: Arc::default(),
             author: None,
         };
-        docker::router(backend, host)
-    }
-
-    /// Creates, starts and stops tasks until each service has the desired ones.
-    async fn settle(&self) {
-        let mut starts = Vec::new();
-        {
-            let mut state = self.state.lock().unwrap();
-            let nodes: Vec<NodeId> =
-                state.nodes.values().filter(|n| n.spec.availability == Availability::Active).map(|n| n.id).collect();
-            for service in state.services.values().cloned().collect::<Vec<_>>() {
-                let slots = match service.spec.mode {
-                    ServiceMode::Replicated { replicas } => replicas,
-                    ServiceMode::Global | ServiceMode::GlobalJob => nodes.len() as u64,
-                    ServiceMode::ReplicatedJob { total_completions, .. } => total_completions,
-                };
-                let global = matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob);
-                for task in state.tasks.values_mut().filter(|t| t.service == Some(service.id)) {
-                    let stale = task.spec_version != service.spec_version || u64::from(task.slot) > slots;
-                    if stale && task.desired <= TaskState::Running {
-                        task.desired = TaskState::Shutdown;
-                        task.status.state = TaskState::Shutdown;
-                        let id = ContainerId::of_task(task.id, 0).to_string();
-                        starts.push((task.id, task.node.unwrap(), Err(id)));
-                    }
+        let world = self.clone();
+        // So that the next answer does not depend on how fast the leader is.
+        let settled = axum::middleware::map_response(move |response: axum::response::Response| {
+            let manager = world.manager();
+            async move {
+                while manager.as_ref().is_some_and(|manager| !is_settled(&manager.state())) {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
                 }
-                for slot in 1..=slots {
-                    if nodes.is_empty() {
-                        continue;
-                    }
-                    let node = nodes[usize::try_from(slot).unwrap() % nodes.len()];
-                    let taken = state.tasks.values().any(|t| {
-                        let is_here = if global { t.node == Some(node) } else { u64::from(t.slot) == slot };
-                        t.service == Some(service.id) && is_here && t.desired <= TaskState::Running
-                    });
-                    if taken {
-                        continue;
-                    }
-                    let (id, meta) = (TaskId(state.new_id()), state.meta());
-                    let task = Task {
-                        id,
-                        meta,
-                        service: Some(service.id),
-                        service_name: service.spec.annotations.name.clone(),
-                        service_labels: service.spec.annotations.labels.to_labels(),
-                        slot: if global { 0 } else { u32::try_from(slot).unwrap() },
-                        node: Some(node),
-                        spec: Arc::new(service.spec.task.clone()),
-                        spec_version: service.spec_version,
-                        desired: TaskState::Running,
-                        status: started(),
-                        attachments: Vec::new(),
-                        ports: Vec::new(),
-                        restart: None,
-                    };
-                    let config = ContainerConfig {
-                        id: ContainerId::of_task(id, 0),
-                        name: container_name(&task),
-                        spec: service.spec.task.containers[0].clone(),
-                        resources: Default::default(),
-                        cgroup: Default::default(),
-                        network: NetworkMode::Bridge,
-                        ports: Vec::new(),
-                        links: Vec::new(),
-                        exposed: Vec::new(),
-                        auto_remove: false,
-                        restart: ContainerRestart::No,
-                        privileged: false,
-                        isolation: Default::default(),
-                        stdin_once: false,
-                        attach: (false, true, true),
-                        log: None,
-                        task: Some(TaskOwner { task: id, service: service.id, node }),
-                        console_size: (0, 0),
-                        origin: None,
-                        volume_driver: String::new(),
-                        posted: String::new(),
-                    };
-                    state.tasks.insert(id, task);
-                    starts.push((id, node, Ok(Box::new(config))));
-                }
+                response
             }
+        });
+        docker::router(backend, host).layer(settled)
+    }
+
+    /// Waits until the cluster has so many running tasks.
+    pub async fn until_running(&self, count: usize) {
+        let running = || self.manager().unwrap().state().rows().filter(|(_, row)| row.is_running()).count();
+        eventually(&format!("{count} tasks run"), async || running() == count).await;
+    }
+
+    fn manager(&self) -> Option<Arc<Manager>> {
+        self.manager.lock().unwrap().clone()
+    }
+
+    async fn create_cluster(&self, spec: ClusterSpec) {
+        let own = self.hosts[0].0.clone();
+        let (node, advertise) = (own.id, own.manager.unwrap().address);
+        let dir = self.folder.path().to_owned();
+        let config = Config { node, cluster: CLUSTER, raft_id: 1, dir, advertise, unlock: None };
+        let new = NewCluster { cluster: self.cluster(spec), node: own };
+        let manager = Arc::new(Manager::start(config, self.deps(advertise), Some(new)).await.unwrap());
+        let codec = Arc::new(Codec { proposer: node });
+        let proposer = Proposals(Proposer::start(manager.raft(), codec, Arc::new(now), Limits::default()));
+        for (worker, _) in &self.hosts[1..] {
+            let outcome = proposer.propose(Group::of(Change::create(worker))).await.unwrap();
+            assert!(matches!(outcome, Outcome::Applied { .. }), "{outcome:?}");
         }
-        for (task, node, what) in starts {
-            match what {
-                Ok(config) => {
-                    let (_, failed) = run_task_container(&self.engines[&node], *config).await;
-                    let mut state = self.state.lock().unwrap();
-                    // Fails only without subscribers.
-                    let _ = self.started.send(self.view(&state, &state.tasks[&task]));
-                    if let Some(error) = failed {
-                        let task = state.tasks.get_mut(&task).unwrap();
-                        task.status.state = TaskState::Rejected;
-                        task.status.reason = Some(skep_proto::model::status::Reason::other(error.to_string()));
-                    }
-                }
-                Err(container) => {
-                    let _ = self.engines[&node].stop(&container, None, None).await;
-                }
-            }
+        let engines = BTreeMap::from_iter(self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())));
+        tokio::spawn(agents::run(Arc::downgrade(&manager), proposer, engines));
+        *self.manager.lock().unwrap() = Some(manager);
+    }
+
+    fn deps(&self, address: SocketAddr) -> ManagerDeps {
+        let connector = Connector::new(self.identity.clone(), Arc::new(Absent));
+        ManagerDeps {
+            listener: Box::new(Absent),
+            ways: Ways { direct: connector.clone(), inlet: Inlet::new(address), tunnel: Arc::new(Absent) },
+            connector,
+            clock: Arc::new(now),
+            remote: |streams| Arc::new(docker::HttpEngines::new(streams)),
+            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent) },
+            repositories: Arc::new(Absent),
+            acme: Arc::new(Absent),
+            way_in: Arc::new(Absent),
+            disk: Arc::new(Memory::default()),
+            raft: raft::Config::new(1, CLUSTER.0.to_be_bytes()),
+            // The nodes send no heartbeats.
+            timing: Timing { missed: 10_000, grace: Duration::from_hours(1), ..Timing::default() },
         }
     }
 
-    fn view(&self, state: &State, task: &Task) -> TaskView {
-        let container = task.node.map(|_| ContainerId::of_task(task.id, 0));
-        let networks = task.attachments.iter().filter_map(|a| state.networks.get(&a.network).cloned()).collect();
-        TaskView {
-            task: Arc::new(task.clone()),
-            container,
-            vitals: TaskVitals { pid: 7, ..Default::default() },
-            networks,
-            job_iteration: None,
-        }
-    }
-
-    fn status_of(&self, state: &State, service: &Service) -> ServiceStatus {
-        let of = |wanted: TaskState| {
-            let fits = |t: &&Task| t.service == Some(service.id) && t.status.state == wanted;
-            state.tasks.values().filter(fits).count() as u64
-        };
-        let desired = match service.spec.mode {
-            ServiceMode::Replicated { replicas } => replicas,
-            _ => state.nodes.len() as u64,
-        };
-        ServiceStatus {
-            service: Arc::new(service.clone()),
-            running: of(TaskState::Running),
-            desired,
-            completed: of(TaskState::Complete),
-            executed_at: service.spec.mode.is_job().then_some(service.meta.created_at),
+    fn cluster(&self, spec: ClusterSpec) -> Cluster {
+        Cluster {
+            id: CLUSTER,
+            meta: Meta::default(),
+            spec: ClusterSpec { annotations: Annotations { name: "default".into(), ..spec.annotations }, ..spec },
+            root_ca: self.root_ca.clone(),
+            join_tokens: self.tokens.clone(),
+            address_pools: vec!["10.0.0.0/8".parse().unwrap()],
+            subnet_size: 24,
+            data_path_port: 4789,
+            format: 1,
+            unlock: None,
+            rotation: None,
+            ingress_removed: false,
+            backup_targets: Vec::new(),
+            state_backups: None,
+            gateway: None,
+            infra: None,
         }
     }
 }
 
-/// The status of a task that runs.
-fn started() -> TaskStatus {
-    TaskStatus { message: "started".into(), ..TaskStatus::new(TaskState::Running, now()) }
+/// Whether all objects have their addresses, and the removed ones are gone.
+fn is_settled(state: &State) -> bool {
+    let mut env = Env { now: now(), rng: &mut rand::rng() };
+    Allocator::default().plan(state, (), &mut env).groups.is_empty()
+        && state.services().values().all(|service| !service.pending_delete)
+        && state.networks().values().all(|network| !network.pending_delete)
+}
+
+/// A node like those of the recorded exchanges.
+fn node(id: NodeId, name: &str, index: u8) -> Node {
+    let (address, is_manager) = (Ipv4Addr::new(10, 99, 0, index + 1).into(), index == 0);
+    Node {
+        id,
+        meta: Meta::default(),
+        spec: NodeSpec {
+            annotations: Annotations::default(),
+            role: if is_manager { NodeRole::Manager } else { NodeRole::Worker },
+            availability: Availability::Active,
+        },
+        index: 0,
+        description: NodeDescription {
+            hostname: name.to_owned(),
+            platform: Platform { architecture: "x86_64".into(), os: "linux".into() },
+            nano_cpus: 4_000_000_000,
+            memory: 25_276_067_840,
+            engine_version: "20.10.24+dfsg1".into(),
+            plugins: ["awslogs", "fluentd", "gcplogs"].map(|name| ("Log".to_owned(), name.to_owned())).into(),
+            data_path: vec![address],
+            wireguard: Some(WireGuard { port: 51820, key: [index; 32], next: None }),
+            cluster_version: CLUSTER_VERSION,
+            ..NodeDescription::default()
+        },
+        state: NodeState::Ready,
+        message: String::new(),
+        address: Some(address),
+        manager: is_manager.then(|| ManagerMembership { raft_id: 1, address: SocketAddr::new(address, 2377) }),
+    }
 }

@@ -1,14 +1,22 @@
 //! Membership of the daemon, which also works without a cluster.
 
-use super::*;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use skep_backend::control::{InitRequest, JoinRequest, LocalState, SwarmStatus};
+use skep_backend::remote::EngineStreams;
+use skep_backend::{BoxDuplex, ControlError, ControlPlane, Swarm};
+use skep_proto::model::NodeId;
+
+use super::World;
+use crate::fake::now;
 
 pub struct Handle(pub Arc<World>);
 
 #[async_trait]
 impl Swarm for Handle {
     fn status(&self) -> SwarmStatus {
-        let state = self.0.state.lock().unwrap();
-        let Some(cluster) = &state.cluster else {
+        let Some(manager) = self.0.manager() else {
             return SwarmStatus {
                 state: LocalState::Inactive,
                 node: None,
@@ -21,46 +29,36 @@ impl Swarm for Handle {
         };
         SwarmStatus {
             state: LocalState::Active,
-            node: Some(self.0.own_node),
-            address: Some([10, 99, 0, 1].into()),
+            node: Some(self.0.hosts[0].0.id),
+            address: self.0.hosts[0].0.address,
             is_manager: true,
             error: String::new(),
-            managers: vec![(self.0.own_node, SocketAddr::from(([10, 99, 0, 1], 2377)))],
-            counts: Some(ClusterCounts {
-                cluster: Arc::new(cluster.clone()),
-                nodes: state.nodes.len() as u64,
-                managers: state.nodes.values().filter(|n| n.manager.is_some()).count() as u64,
-            }),
+            managers: manager.managers(),
+            counts: manager.counts(),
         }
     }
 
     fn control(&self) -> Result<Arc<dyn ControlPlane>, ControlError> {
-        if self.0.state.lock().unwrap().cluster.is_none() {
-            return Err(ControlError::NotInSwarm);
-        }
-        Ok(self.0.clone())
+        self.0.control().ok_or(ControlError::NotInSwarm)
     }
 
     async fn init(&self, request: InitRequest) -> Result<NodeId, ControlError> {
-        if self.0.state.lock().unwrap().cluster.is_some() {
+        if self.0.manager().is_some() {
             return Err(ControlError::AlreadyInSwarm);
         }
         self.0.create_cluster(request.spec).await;
-        Ok(self.0.own_node)
+        Ok(self.0.hosts[0].0.id)
     }
 
     async fn join(&self, request: JoinRequest) -> Result<(), ControlError> {
-        if self.0.state.lock().unwrap().cluster.is_some() {
+        if self.0.manager().is_some() {
             return Err(ControlError::AlreadyInSwarm);
         }
         Err(ControlError::JoinRefused(format!("no manager answers at {}", request.remotes.join(", "))))
     }
 
     async fn leave(&self, force: bool) -> Result<(), ControlError> {
-        let mut state = self.0.state.lock().unwrap();
-        if state.cluster.is_none() {
-            return Err(ControlError::NotInSwarm);
-        }
+        let manager = self.0.manager().ok_or(ControlError::NotInSwarm)?;
         if !force {
             return Err(ControlError::FailedPrecondition(
                 "You are attempting to leave the swarm on a node that is participating as a manager. Removing the last \
@@ -68,10 +66,19 @@ impl Swarm for Handle {
                     .into(),
             ));
         }
-        state.cluster = None;
-        state.services.clear();
-        state.tasks.clear();
-        state.networks.clear();
+        *self.0.manager.lock().unwrap() = None;
+        manager.stop().await;
         Ok(())
+    }
+}
+
+#[async_trait]
+impl EngineStreams for Handle {
+    async fn open(&self, node: NodeId) -> Result<BoxDuplex, ControlError> {
+        let (_, engine) = self.0.hosts.iter().find(|(own, _)| own.id == node).unwrap();
+        let router = skep_docker::local_router(engine.clone(), "0.1.0", Arc::new(now));
+        let (ours, theirs) = tokio::io::duplex(1 << 14);
+        tokio::spawn(skep_docker::serve_connection(theirs, router));
+        Ok(Box::new(ours))
     }
 }

@@ -1,102 +1,55 @@
-//! What a client that watches a release is shown. Pure.
+//! What a client that watches a release is shown.
 
-use serde::{Deserialize, Serialize};
-use skep_backend::state::ClusterState;
-use skep_docker_json::spec::service::update_word;
+use skep_cluster::release::{Member, ReleaseStatus, ServiceStatus, StoredRelease};
+use skep_cluster::state::ClusterState;
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::status::{Reason, TaskPhase};
 use skep_proto::model::{ContainerId, Task, TaskState, Timestamp};
 
-use super::StoredRelease;
-use super::judge::{Member, Verdict, judge};
+use super::judge::{Verdict, judge};
+use crate::view::View;
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ReleaseStatus {
-    pub state: State,
-    /// It has no verdict yet, and all its tasks are ready.
-    pub is_serving: bool,
-    pub services: Vec<ServiceStatus>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ServiceStatus {
-    pub name: String,
-    pub wanted: u64,
-    pub ready: u64,
-    pub is_job: bool,
-    pub is_scheduled: bool,
-    /// Docker's word for the state of its update.
-    pub update: String,
-    /// The error of a task, what the service waits for, or a route to a closed port.
-    pub trouble: String,
-    /// The id of the task that failed last, unless another one runs in its slot.
-    pub failed: Option<String>,
-    pub restarts_after_success: bool,
-}
-
-impl ReleaseStatus {
-    pub(crate) fn of(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Self {
-        let members = one.release.services.keys().filter_map(|name| Member::of(state, name, now));
-        let show = |member: Member| {
-            let mut status = ServiceStatus::of(state, &member);
-            if one.release.state == State::Running && !member.is_ready() {
-                let trouble = activity(state, &member).unwrap_or(&status.trouble);
-                status.trouble = with_old_tasks(old_tasks(state, &member), trouble);
-            }
-            status
-        };
-        Self {
-            state: one.release.state.clone(),
-            is_serving: one.is_serving(state, now),
-            services: members.map(show).collect(),
+pub fn of_release(state: &View, one: &StoredRelease, now: Timestamp) -> ReleaseStatus {
+    let members = one.release.services.keys().filter_map(|name| Member::of(state, name, now));
+    let show = |member: Member| {
+        let mut status = of_service(state, &member);
+        if one.release.state == State::Running && !member.is_ready() {
+            let trouble = activity(state, &member).unwrap_or(&status.trouble);
+            status.trouble = with_old_tasks(old_tasks(state, &member), trouble);
         }
+        status
+    };
+    ReleaseStatus {
+        state: one.release.state.clone(),
+        is_serving: is_serving(state, one, now),
+        services: members.map(show).collect(),
     }
 }
 
-impl StoredRelease {
-    pub(super) fn is_serving(&self, state: &dyn ClusterState, now: Timestamp) -> bool {
-        let (State::Running, Some(written)) = (&self.release.state, self.release.written) else { return false };
-        matches!(judge(state, self, written.at, now), Verdict::Serving | Verdict::Succeeded)
-    }
+fn is_serving(state: &View, one: &StoredRelease, now: Timestamp) -> bool {
+    let (State::Running, Some(written)) = (&one.release.state, one.release.written) else { return false };
+    matches!(judge(state, one, written.at, now), Verdict::Serving | Verdict::Succeeded)
 }
 
-impl ServiceStatus {
-    pub(super) fn of(state: &dyn ClusterState, member: &Member) -> Self {
-        let Member { service, rollout } = member;
-        Self {
-            name: member.name().to_owned(),
-            wanted: rollout.wanted,
-            ready: rollout.ready,
-            is_job: service.spec.mode.is_job(),
-            is_scheduled: service.runs.is_some(),
-            update: member.update().map(update_word).unwrap_or_default().to_owned(),
-            trouble: if member.is_ready() { String::new() } else { trouble(state, member).unwrap_or_default() },
-            failed: rollout.failed.map(|task| task.to_string()),
-            restarts_after_success: rollout.restarts_after_success,
-        }
-    }
-
-    pub fn is_ready(&self) -> bool {
-        self.is_scheduled || self.ready >= self.wanted
-    }
-
-    /// `0/1 tasks running, exited with 64`.
-    pub fn summary(&self) -> String {
-        if self.is_scheduled {
-            return "runs by its schedule".to_owned();
-        }
-        let what = if self.is_job { "completed" } else { "running" };
-        let trouble = if self.trouble.is_empty() { String::new() } else { format!(", {}", self.trouble) };
-        format!("{}/{} tasks {what}{trouble}", self.ready, self.wanted)
+pub(super) fn of_service(state: &View, member: &Member) -> ServiceStatus {
+    let Member { service, rollout } = member;
+    ServiceStatus {
+        name: member.name().to_owned(),
+        wanted: rollout.wanted,
+        ready: rollout.ready,
+        is_job: service.spec.mode.is_job(),
+        is_scheduled: service.runs.is_some(),
+        update: member.update().map(UpdateState::word).unwrap_or_default().to_owned(),
+        trouble: if member.is_ready() { String::new() } else { trouble(state, member).unwrap_or_default() },
+        failed: rollout.failed.map(|task| task.to_string()),
+        restarts_after_success: rollout.restarts_after_success,
     }
 }
 
 /// What a task does at present. Unlike [`trouble`], it is no part of a verdict, which outlasts the task.
-fn activity(state: &dyn ClusterState, member: &Member) -> Option<&'static str> {
+fn activity(state: &View, member: &Member) -> Option<&'static str> {
     if member.rollout.may_be_converting {
         return None;
     }
@@ -110,7 +63,7 @@ fn activity(state: &dyn ClusterState, member: &Member) -> Option<&'static str> {
 }
 
 /// How many tasks of earlier specs serve during an update.
-fn old_tasks(state: &dyn ClusterState, member: &Member) -> usize {
+fn old_tasks(state: &View, member: &Member) -> usize {
     if member.update() != Some(UpdateState::Updating) {
         return 0;
     }
@@ -122,7 +75,7 @@ fn old_tasks(state: &dyn ClusterState, member: &Member) -> usize {
 }
 
 /// The trouble comes last, since clients append a line of the log.
-pub(super) fn with_old_tasks(count: usize, trouble: &str) -> String {
+fn with_old_tasks(count: usize, trouble: &str) -> String {
     let old = match count {
         0 => return trouble.to_owned(),
         1 => "1 old task still runs".to_owned(),
@@ -131,7 +84,7 @@ pub(super) fn with_old_tasks(count: usize, trouble: &str) -> String {
     if trouble.is_empty() { old } else { format!("{old}; new version: {trouble}") }
 }
 
-fn trouble(state: &dyn ClusterState, member: &Member) -> Option<String> {
+fn trouble(state: &View, member: &Member) -> Option<String> {
     let Member { service, rollout } = member;
     let is_updating = member.update() == Some(UpdateState::Updating);
     if rollout.may_be_converting {
@@ -175,5 +128,17 @@ pub fn end_of(task: &Task) -> String {
         (Some(Reason::Exited { exit_code, .. }), _) if *exit_code != 0 => format!("exited with {exit_code}"),
         (None | Some(Reason::Exited { .. }), Some(code)) if code != 0 => format!("exited with {code}"),
         _ => task.status.error(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_of_an_update_counts_the_old_tasks() {
+        assert_eq!(with_old_tasks(0, "exited with 1"), "exited with 1");
+        assert_eq!(with_old_tasks(1, ""), "1 old task still runs");
+        assert_eq!(with_old_tasks(2, "exited with 1"), "2 old tasks still run; new version: exited with 1");
     }
 }

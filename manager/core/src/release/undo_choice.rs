@@ -1,4 +1,4 @@
-//! Which services of a failed release return, which are removed, and which stay. Pure.
+//! Which services of a failed release return, which are removed, and which stay.
 //!
 //! skep cannot see what a program has done to its data, or to its database. So it undoes little.
 //!
@@ -13,7 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_backend::state::ClusterState;
+use skep_cluster::release::{Earlier, Member, StoredRelease};
+use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::FailureAction;
 use skep_proto::model::stack::release::{Part, Undo};
@@ -21,20 +22,18 @@ use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{ServiceSpec, Timestamp, route};
 use skep_proto::reference::Reference;
 
-use super::StoredRelease;
-use super::judge::Member;
-use super::undo::{Earlier, Replaced, is_untouched};
-use crate::observe;
+use super::undo::{Before, is_untouched};
+use crate::view::View;
 
-pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &str, now: Timestamp) -> Undo {
-    let (replaced, mut undo) = (Replaced::all(state, one), Undo::default());
+pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culprit: &str, now: Timestamp) -> Undo {
+    let mut undo = Undo::default();
     let earlier = BTreeMap::from_iter(replaced.iter().filter_map(|(_, one)| Some((&one.name, one.service()?))));
     let was_running =
         replaced.iter().filter(|(_, one)| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
     let was_running = BTreeSet::from_iter(was_running.map(|(_, one)| &one.name));
     let containers = Vec::from_iter(replaced.iter().filter_map(|(_, one)| one.container()));
     let mut services = state.services();
-    services.retain(|service| observe::is_of(&service.spec.annotations, one.stack()));
+    services.retain(|service| service.spec.annotations.is_of(one.stack()));
     let mut specs = services.iter().map(|service| &service.spec).chain(earlier.values().copied());
     let has_data = specs.any(|spec| spec.task.holds_data());
     let has_given_up = Member::of(state, culprit, now).is_some_and(|culprit| culprit.rollout.has_given_up);
@@ -90,14 +89,14 @@ pub(super) fn choose(state: &dyn ClusterState, one: &StoredRelease, culprit: &st
 }
 
 /// For a failure that undoes nothing: the changed services stay at the new version.
-pub(super) fn nothing(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Undo {
+pub(super) fn nothing(state: &View, one: &StoredRelease, now: Timestamp) -> Undo {
     let changed = written(state, one, now).into_iter().filter(|(_, part)| *part == Part::Changed);
     let kept = changed.filter(|(member, _)| !member.is_rolled_back()).map(|(member, _)| member.name().to_owned());
     Undo { kept: kept.collect(), ..Undo::default() }
 }
 
 /// The services that the release has created or changed, and nobody else since.
-fn written(state: &dyn ClusterState, one: &StoredRelease, now: Timestamp) -> Vec<(Member, Part)> {
+fn written(state: &View, one: &StoredRelease, now: Timestamp) -> Vec<(Member, Part)> {
     let parts = one.release.services.iter().filter(|(_, part)| matches!(part, Part::Created | Part::Changed));
     let members = parts.filter_map(|(name, part)| Some((Member::of(state, name, now)?, *part)));
     members.filter(|(member, _)| is_untouched(one, &member.service)).collect()
@@ -127,11 +126,10 @@ fn is_running_one_off(member: &Member) -> bool {
 }
 
 /// See [`Undo::closed`].
-pub(super) fn closed_routes(state: &dyn ClusterState, one: &StoredRelease, undo: &Undo) -> BTreeSet<String> {
+pub(super) fn closed_routes(state: &View, replaced: &Before, undo: &Undo) -> BTreeSet<String> {
     let removed = Vec::from_iter(undo.removed.iter().filter_map(|name| state.service_named(name)));
     let routes = removed.iter().flat_map(|service| service.spec.routes());
     let mut closed = BTreeSet::from_iter(routes.filter(|route| route.has_guard()).map(route::Route::address));
-    let replaced = Replaced::all(state, one);
     let restored = replaced.iter().filter(|(_, old)| undo.restored.contains(&old.name));
     for served in restored.filter_map(|(_, old)| old.service()).flat_map(ServiceSpec::routes) {
         closed.remove(&served.address());
@@ -140,7 +138,7 @@ pub(super) fn closed_routes(state: &dyn ClusterState, one: &StoredRelease, undo:
 }
 
 /// A service that stays at the new version keeps what it may need, and what it has taken from another.
-fn keep_together(undo: &mut Undo, state: &dyn ClusterState, earlier: &BTreeMap<&String, &ServiceSpec>, culprit: &str) {
+fn keep_together(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &ServiceSpec>, culprit: &str) {
     // It may use any new service without naming it. But one that fails must make room for the one that it replaced.
     if !undo.kept.is_empty() && undo.restored.iter().all(|name| state.service_named(name).is_some()) {
         undo.kept.extend(undo.removed.iter().filter(|name| *name != culprit).cloned());

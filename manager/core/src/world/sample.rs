@@ -1,21 +1,24 @@
-//! A small cluster for tests of what is computed from its state.
+//! A cluster that a test describes object by object, for what is computed from a state. No planner runs, so it can be
+//! any moment of a [`World`](super::World).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::{ManagerMembership, NodeState};
 use skep_proto::model::service::{Endpoint, PreviousSpec};
 use skep_proto::model::status::{Reason, legacy};
 use skep_proto::model::{
-    Annotations, Availability, Cluster, Config, ContainerSpec, Document, Meta, Network, NetworkId, Node,
-    NodeDescription, NodeId, NodeRole, NodeSpec, Secret, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId,
-    TaskSpec, TaskState, TaskStatus, Timestamp, Version,
+    Annotations, Availability, ContainerSpec, Document, Meta, Network, Node, NodeDescription, NodeId, NodeRole,
+    NodeSpec, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp,
+    Version,
 };
 
-use crate::state::{ClusterState, TaskCounts};
+use crate::store::State;
+use crate::view::View;
 
 #[derive(Clone)]
-pub struct World {
+pub struct Sample {
     pub now: Timestamp,
     pub nodes: Vec<Node>,
     pub services: Vec<Service>,
@@ -26,7 +29,7 @@ pub struct World {
     pub documents: Vec<Arc<Document>>,
 }
 
-impl World {
+impl Sample {
     /// Nodes whose name begins with `m` are managers; the first one leads.
     pub fn new(nodes: &[&str]) -> Self {
         let node = |(i, name): (usize, &&str)| {
@@ -47,6 +50,7 @@ impl World {
                     hostname: (*name).to_owned(),
                     nano_cpus: 4_000_000_000,
                     memory: 8 << 30,
+                    cluster_version: CLUSTER_VERSION,
                     ..NodeDescription::default()
                 },
                 state: NodeState::Ready,
@@ -64,6 +68,11 @@ impl World {
             unreachable: Vec::new(),
             documents: Vec::new(),
         }
+    }
+
+    /// The real store with these objects.
+    pub fn state(&self) -> View {
+        View(Arc::new(State::of_sample(self)))
     }
 
     pub fn node(&mut self, name: &str) -> &mut Node {
@@ -96,18 +105,18 @@ impl World {
             decision: None,
             clearance: None,
         });
-        ServiceBuilder { world: self }
+        ServiceBuilder { sample: self }
     }
 }
 
 /// Adds to the newest service.
 pub struct ServiceBuilder<'a> {
-    world: &'a mut World,
+    sample: &'a mut Sample,
 }
 
 impl ServiceBuilder<'_> {
     pub fn spec(&mut self) -> &mut Service {
-        self.world.services.last_mut().expect("there is a service")
+        self.sample.services.last_mut().expect("there is a service")
     }
 
     pub fn stack(mut self, name: &str) -> Self {
@@ -153,19 +162,19 @@ impl ServiceBuilder<'_> {
     }
 
     fn add(self, slot: u32, node: &str, state: TaskState, ago: u64, more: impl FnOnce(&mut TaskStatus)) -> Self {
-        let world = self.world;
-        let service = world.services.last().expect("there is a service");
-        let at = Timestamp(world.now.0 - ago * 1000);
+        let sample = self.sample;
+        let service = sample.services.last().expect("there is a service");
+        let at = Timestamp(sample.now.0 - ago * 1000);
         let mut status = TaskStatus::new(state, at);
         more(&mut status);
-        world.tasks.push(Task {
-            id: TaskId(world.tasks.len() as u128 + 1),
+        sample.tasks.push(Task {
+            id: TaskId(sample.tasks.len() as u128 + 1),
             meta: Meta { version: Version(1), created_at: at, updated_at: at },
             service: Some(service.id),
             service_name: service.spec.annotations.name.clone(),
             service_labels: service.spec.annotations.labels.to_labels(),
             slot,
-            node: world.nodes.iter().find(|n| n.description.hostname == node).map(|n| n.id),
+            node: sample.nodes.iter().find(|n| n.description.hostname == node).map(|n| n.id),
             spec: Arc::new(service.spec.task.clone()),
             spec_version: service.spec_version,
             desired: if state.is_terminal() { TaskState::Shutdown } else { TaskState::Running },
@@ -174,84 +183,6 @@ impl ServiceBuilder<'_> {
             ports: Vec::new(),
             restart: None,
         });
-        Self { world }
-    }
-}
-
-impl ClusterState for World {
-    fn index(&self) -> u64 {
-        1
-    }
-    fn now(&self) -> Timestamp {
-        self.now
-    }
-    fn cluster(&self) -> Option<Arc<Cluster>> {
-        None
-    }
-    fn nodes(&self) -> Vec<Arc<Node>> {
-        self.nodes.iter().cloned().map(Arc::new).collect()
-    }
-    fn node(&self, id: NodeId) -> Option<Arc<Node>> {
-        self.nodes.iter().find(|n| n.id == id).cloned().map(Arc::new)
-    }
-    fn services(&self) -> Vec<Arc<Service>> {
-        self.services.iter().cloned().map(Arc::new).collect()
-    }
-    fn service(&self, id: ServiceId) -> Option<Arc<Service>> {
-        self.services.iter().find(|s| s.id == id).cloned().map(Arc::new)
-    }
-    fn service_named(&self, name: &str) -> Option<Arc<Service>> {
-        self.services.iter().find(|s| s.spec.annotations.name == name).cloned().map(Arc::new)
-    }
-    fn tasks_revision(&self, service: ServiceId) -> Option<super::TasksRevision> {
-        let tasks = self.tasks_of(service);
-        Some(super::TasksRevision {
-            service: self.service(service)?.meta.version,
-            tasks: u32::try_from(tasks.len()).ok()?,
-            versions: tasks.iter().map(|task| task.meta.version.0).sum(),
-        })
-    }
-    fn task_counts(&self, service: ServiceId) -> TaskCounts {
-        let of = |state| self.tasks.iter().filter(|t| t.service == Some(service) && t.status.state == state).count();
-        let desired = match self.service(service).map(|s| s.spec.mode) {
-            Some(ServiceMode::Replicated { replicas }) => replicas,
-            Some(ServiceMode::ReplicatedJob { total_completions, .. }) => total_completions,
-            Some(ServiceMode::Global | ServiceMode::GlobalJob) => self.nodes.len() as u64,
-            None => 0,
-        };
-        TaskCounts { running: of(TaskState::Running) as u64, desired, completed: of(TaskState::Complete) as u64 }
-    }
-    fn tasks(&self) -> Vec<Task> {
-        self.tasks.clone()
-    }
-    fn tasks_of(&self, service: ServiceId) -> Vec<Task> {
-        self.tasks.iter().filter(|t| t.service == Some(service)).cloned().collect()
-    }
-    fn tasks_on(&self, node: NodeId) -> Vec<Task> {
-        self.tasks.iter().filter(|t| t.node == Some(node)).cloned().collect()
-    }
-    fn task(&self, id: TaskId) -> Option<Task> {
-        self.tasks.iter().find(|t| t.id == id).cloned()
-    }
-    fn task_ids_with_prefix(&self, prefix: &str) -> Vec<TaskId> {
-        self.tasks.iter().map(|t| t.id).filter(|id| id.to_string().starts_with(prefix)).collect()
-    }
-    fn networks(&self) -> Vec<Arc<Network>> {
-        self.networks.iter().cloned().map(Arc::new).collect()
-    }
-    fn network(&self, id: NetworkId) -> Option<Arc<Network>> {
-        self.networks.iter().find(|n| n.id == id).cloned().map(Arc::new)
-    }
-    fn secrets(&self) -> Vec<Arc<Secret>> {
-        Vec::new()
-    }
-    fn configs(&self) -> Vec<Arc<Config>> {
-        Vec::new()
-    }
-    fn document(&self, path: &str) -> Option<Arc<Document>> {
-        self.documents.iter().find(|document| document.path == path).cloned()
-    }
-    fn documents(&self, prefix: &str) -> Vec<Arc<Document>> {
-        self.documents.iter().filter(|document| document.path.starts_with(prefix)).cloned().collect()
+        Self { sample }
     }
 }
