@@ -11,14 +11,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::dns::addresses;
+use crate::dns::{Cloudflare, addresses};
 use crate::request::PROBE_TARGET;
 
 /// Enough to send a lost SYN again.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Client;
+#[derive(Default)]
+pub struct Client(Cloudflare);
 
 #[async_trait]
 impl WayInClient for Client {
@@ -29,11 +30,11 @@ impl WayInClient for Client {
     }
 
     async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, String> {
-        in_time(addresses::read(zone, name)).await
+        in_time(addresses::read(&self.0, zone, name)).await
     }
 
     async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
-        in_time(addresses::write(zone, name, update)).await
+        in_time(addresses::write(&self.0, zone, name, update)).await
     }
 }
 

@@ -188,7 +188,7 @@ impl ManagerRole {
             stacks: crate::stacks::parts(self.host.image_pins()),
             repositories: self.host.repositories(),
             acme: self.host.acme(),
-            way_in: Arc::new(skep_gateway::way_in::Client),
+            way_in: Arc::new(skep_gateway::way_in::Client::default()),
         };
         let manager = Manager::start(settings, deps, new_cluster).await?;
         self.manager.store(Some(Arc::new(manager)));

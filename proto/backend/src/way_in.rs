@@ -16,7 +16,7 @@ pub trait WayInClient: Send + Sync + 'static {
     /// For a name without records, a provider may return those of a wildcard.
     async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, String>;
 
-    /// It can be repeated, and adds addresses before it removes any.
+    /// It can be repeated after a new read, and adds addresses before it removes any.
     async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String>;
 }
 
@@ -25,6 +25,12 @@ pub struct Zone<'a> {
     pub provider: DnsProvider,
     /// The content of the provider's secret.
     pub secret: &'a str,
+}
+
+/// The wildcards that may answer for a host without records, the nearest first.
+pub fn wildcards(host: &str, zone: &str) -> Vec<String> {
+    let domains = host.match_indices('.').map(|(at, _)| &host[at + 1..]).filter(|domain| domain.len() >= zone.len());
+    domains.map(|domain| format!("*.{domain}")).filter(|wildcard| wildcard != host).collect()
 }
 
 /// The records of one name.
@@ -41,6 +47,9 @@ pub struct Records {
 pub struct Update {
     /// They replace all that the name has.
     pub addresses: BTreeSet<IpAddr>,
+    /// The addresses that were read, which may be those of a wildcard. If the name has others by now, a provider that
+    /// can check that refuses the update.
+    pub seen: BTreeSet<IpAddr>,
     pub ttl_seconds: u32,
     /// The cluster whose mark is added.
     pub owner: Option<String>,

@@ -146,6 +146,12 @@ fn keep_the_way_in(lab: &Lab, knot: &Knot) {
         TcpStream::connect((floating.as_str(), 80))?;
         Ok(())
     });
+    // The server answers for this name with the wildcard's address, which the update cannot find there.
+    create(lab, "new", "--route http://new.example.com");
+    eventually("a name below the cluster's wildcard gets records", || {
+        ensure!(knot.zone().matches("skep-cluster=").count() == 4, "{}", knot.zone());
+        Ok(())
+    });
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use skep_backend::way_in::{Records, Update, Zone};
 use skep_proto::model::dns_provider::DnsProvider;
 
-use super::{Change, cloudflare, command, rfc2136};
+use super::{Change, Cloudflare, cloudflare, command, rfc2136};
 
 const MARK: &str = "skep-cluster=";
 
@@ -19,10 +19,10 @@ pub(super) enum Entry {
     Alias(String),
 }
 
-pub async fn read(zone: &Zone<'_>, name: &str) -> Result<Records, String> {
+pub async fn read(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Records, String> {
     let entries = match &zone.provider {
         DnsProvider::Rfc2136(server) => rfc2136::list(server, zone, name).await,
-        DnsProvider::Cloudflare => cloudflare::list(cloudflare::API, zone, name).await,
+        DnsProvider::Cloudflare => cloudflare::list(shared, zone, name).await,
         DnsProvider::Command(program) => command::list(program, zone.secret, name).await,
     };
     let mut records = Records::default();
@@ -36,10 +36,10 @@ pub async fn read(zone: &Zone<'_>, name: &str) -> Result<Records, String> {
     Ok(records)
 }
 
-pub async fn write(zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
+pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
     match &zone.provider {
         DnsProvider::Rfc2136(server) => rfc2136::write(server, zone, name, update).await,
-        DnsProvider::Cloudflare => cloudflare::write(cloudflare::API, zone, name, update).await,
+        DnsProvider::Cloudflare => cloudflare::write(shared, zone, name, update).await,
         DnsProvider::Command(program) => command::write(program, zone.secret, name, update).await,
     }
 }
@@ -96,7 +96,7 @@ mod tests {
             (Change::Remove, Entry::Owner("old".into())),
         ];
         assert_eq!(
-            steps(&found, &Update { addresses: [kept, new].into(), ttl_seconds: 15, owner, former_owners }),
+            steps(&found, &Update { addresses: [kept, new].into(), owner, former_owners, ..Update::default() }),
             expected
         );
     }

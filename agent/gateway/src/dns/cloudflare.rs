@@ -1,33 +1,52 @@
 //! Cloudflare's API, version 4: "List Zones", and "List", "Create", "Update" and "Delete DNS Record".
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Limited};
-use hyper::Method;
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, RETRY_AFTER};
+use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use skep_backend::way_in::{Update, Zone};
+use skep_backend::way_in::{Update, Zone, wildcards};
 
+use self::budget::Budget;
 use super::addresses::{Entry, steps};
 use super::{Change, Record, TTL};
+use crate::lock;
 
+mod budget;
 #[cfg(test)]
 mod tests;
 
-pub const API: &str = "https://api.cloudflare.com/client/v4";
+const API: &str = "https://api.cloudflare.com/client/v4";
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of an answer.
 const MAX_ANSWER: usize = 1 << 20;
 const AUTOMATIC_TTL: u32 = 1;
 
+/// What is remembered between calls.
+pub struct Cloudflare {
+    base: String,
+    /// The paths of the zones' records, until a request fails.
+    zones: Mutex<BTreeMap<String, String>>,
+    budget: Mutex<Budget>,
+}
+
+impl Default for Cloudflare {
+    fn default() -> Self {
+        Self { base: API.to_owned(), zones: Mutex::default(), budget: Mutex::default() }
+    }
+}
+
 struct Api<'a> {
     client: reqwest::Client,
-    base: &'a str,
+    shared: &'a Cloudflare,
     token: &'a str,
 }
 
-pub async fn change(base: &str, record: &Record<'_>, change: Change) -> Result<(), String> {
-    let (api, records) = Api::open(base, record.zone, record.secret).await?;
+pub async fn change(shared: &Cloudflare, record: &Record<'_>, change: Change) -> Result<(), String> {
+    let (api, records) = Api::open(shared, record.zone, record.secret).await?;
     let named = api.call(Method::GET, &format!("{records}?type=TXT&name={}&per_page=1000", record.name), None).await?;
     let is_own = |one: &&Value| one["content"].as_str().is_some_and(|text| text.trim_matches('"') == record.value);
     match (change, named.as_array().into_iter().flatten().filter(is_own).find_map(id)) {
@@ -41,16 +60,22 @@ pub async fn change(base: &str, record: &Record<'_>, change: Change) -> Result<(
     }
 }
 
-pub async fn list(base: &str, zone: &Zone<'_>, name: &str) -> Result<Vec<Entry>, String> {
-    let (api, records) = Api::open(base, zone.name, zone.secret).await?;
+pub async fn list(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Vec<Entry>, String> {
+    let (api, records) = Api::open(shared, zone.name, zone.secret).await?;
     Ok(api.entries(&records, name).await?.into_iter().map(|(entry, _)| entry).collect())
 }
 
-/// A name behind Cloudflare's proxy stays there. Its records have no TTL of their own.
-pub async fn write(base: &str, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
-    let (api, records) = Api::open(base, zone.name, zone.secret).await?;
+/// A name behind Cloudflare's proxy stays there, also if a wildcard has put it there. Its records have no TTL of their own.
+pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
+    let (api, records) = Api::open(shared, zone.name, zone.secret).await?;
     let found = api.entries(&records, name).await?;
-    let (ttl, is_proxied) = (update.ttl_seconds.max(TTL), found.iter().any(|(_, one)| one["proxied"] == true));
+    let mut is_proxied = proxy_of(&found);
+    for wildcard in wildcards(name, zone.name) {
+        if is_proxied.is_none() {
+            is_proxied = proxy_of(&api.entries(&records, &wildcard).await?);
+        }
+    }
+    let (ttl, is_proxied) = (update.ttl_seconds.max(TTL), is_proxied.unwrap_or_default());
     let path = |one: &Value| id(one).map(|id| format!("{records}/{id}")).ok_or("Cloudflare lists a record without id");
     let entries = Vec::from_iter(found.iter().map(|(entry, _)| entry.clone()));
     for (change, entry) in steps(&entries, update) {
@@ -73,6 +98,11 @@ pub async fn write(base: &str, zone: &Zone<'_>, name: &str, update: &Update) -> 
     Ok(())
 }
 
+/// Whether a name is behind the proxy; `None` if it leads nowhere.
+fn proxy_of(found: &[(Entry, Value)]) -> Option<bool> {
+    found.iter().filter(|(entry, _)| !matches!(entry, Entry::Owner(_))).map(|(_, one)| one["proxied"] == true).max()
+}
+
 /// It becomes a part of a path.
 fn id(object: &Value) -> Option<&str> {
     object["id"].as_str().filter(|id| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric()))
@@ -80,12 +110,17 @@ fn id(object: &Value) -> Option<&str> {
 
 impl<'a> Api<'a> {
     /// Also returns the path of the zone's records.
-    async fn open(base: &'a str, zone: &str, secret: &'a str) -> Result<(Self, String), String> {
+    async fn open(shared: &'a Cloudflare, zone: &str, secret: &'a str) -> Result<(Self, String), String> {
         let client = crate::acme::http_client().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
-        let api = Api { client: client.map_err(|error| skep_proto::chain(&error))?, base, token: secret.trim() };
+        let api = Api { client: client.map_err(|error| skep_proto::chain(&error))?, shared, token: secret.trim() };
+        let known = lock(&shared.zones).get(zone).cloned();
+        if let Some(records) = known {
+            return Ok((api, records));
+        }
         let zones = api.call(Method::GET, &format!("/zones?name={zone}"), None).await?;
         let unknown = || format!("Cloudflare has no zone {zone} that the token may read");
         let records = format!("/zones/{}/dns_records", id(&zones[0]).ok_or_else(unknown)?);
+        lock(&shared.zones).insert(zone.to_owned(), records.clone());
         Ok((api, records))
     }
 
@@ -102,7 +137,8 @@ impl<'a> Api<'a> {
 
     /// Returns the `result` of the answer.
     async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, String> {
-        let mut request = self.client.request(method, format!("{}{path}", self.base)).bearer_auth(self.token);
+        lock(&self.shared.budget).spend(Instant::now())?;
+        let mut request = self.client.request(method, format!("{}{path}", self.shared.base)).bearer_auth(self.token);
         if let Some(body) = body {
             request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
         }
@@ -113,6 +149,13 @@ impl<'a> Api<'a> {
         let mut answer: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
         if head.status.is_success() && answer["success"] != false && answer.get("result").is_some() {
             return Ok(answer["result"].take());
+        }
+        if head.status == StatusCode::TOO_MANY_REQUESTS {
+            let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+            lock(&self.shared.budget).pause(seconds.map(Duration::from_secs), Instant::now());
+        } else {
+            // A zone that was created again, or in the account of another token, has another id.
+            lock(&self.shared.zones).clear();
         }
         let why = answer["errors"][0]["message"].as_str().unwrap_or("it names no reason");
         Err(format!("Cloudflare answers {}: {why}", head.status))

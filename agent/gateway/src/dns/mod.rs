@@ -12,6 +12,8 @@ use skep_backend::authority::{Account, AuthorityError};
 use skep_proto::model::dns_provider::DnsProvider;
 use skep_proto::model::gateway::explain_missing_dns;
 
+pub use self::cloudflare::Cloudflare;
+
 /// For one change of a record.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Seconds. The least that Cloudflare accepts.
@@ -68,7 +70,7 @@ impl<'a> Challenge<'a> {
         let changed = async {
             match &self.provider {
                 DnsProvider::Rfc2136(server) => rfc2136::change(server, &self.record, change).await,
-                DnsProvider::Cloudflare => cloudflare::change(cloudflare::API, &self.record, change).await,
+                DnsProvider::Cloudflare => cloudflare::change(&Cloudflare::default(), &self.record, change).await,
                 DnsProvider::Command(program) => command::change(program, &self.record, change).await,
             }
         };

@@ -1,5 +1,7 @@
 //! Dynamic updates (RFC 2136) with a signature (RFC 8945), over TCP.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use hickory_proto::ProtoError;
@@ -48,17 +50,35 @@ pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry
     Ok(found)
 }
 
-/// One message, which the server applies as a whole (RFC 2136 section 3.7).
 pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -> Result<(), String> {
+    let mut answer = send(server, replacement(zone, host, update, &update.seen)?, zone.secret).await?;
+    // The answers of a wildcard look like the name's own.
+    if answer.metadata.response_code == ResponseCode::NXRRSet {
+        answer = send(server, replacement(zone, host, update, &BTreeSet::new())?, zone.secret).await?;
+    }
+    check_update(&answer, server, zone.name, "A, AAAA and TXT")
+}
+
+/// One message, which the server applies as a whole (section 3.7), and only if the name has exactly the addresses
+/// `present` and no alias (sections 2.4.2 and 2.4.3).
+fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<IpAddr>) -> Result<Message, String> {
     let (own, mut message) = (name(host)?, Message::query());
     message.metadata.op_code = OpCode::Update;
     message.add_zone(Query::query(name(zone.name)?, RecordType::SOA));
-    // The class says what to do (section 2.5): ANY removes all of a type, NONE removes one record, IN adds one.
-    let mut push = |class, ttl, data| {
+    let record = |class, ttl, data| {
         let mut record = WireRecord::from_rdata(own.clone(), ttl, data);
         record.dns_class = class;
-        message.add_update(record);
+        record
     };
+    let present = Vec::from_iter(present.iter().copied().map(RData::from));
+    for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME] {
+        if present.iter().all(|data| data.record_type() != kind) {
+            message.add_pre_requisite(record(DNSClass::NONE, 0, RData::Update0(kind)));
+        }
+    }
+    present.into_iter().for_each(|data| message.add_pre_requisite(record(DNSClass::IN, 0, data)));
+    // The class says what to do (section 2.5): ANY removes all of a type, NONE removes one record, IN adds one.
+    let mut push = |class, ttl, data| message.add_update(record(class, ttl, data));
     for kind in [RecordType::A, RecordType::AAAA] {
         push(DNSClass::ANY, 0, RData::Update0(kind));
     }
@@ -71,13 +91,14 @@ pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -
     if let Some(cluster) = &update.owner {
         push(DNSClass::IN, update.ttl_seconds, text(mark(cluster)));
     }
-    check_update(&send(server, message, zone.secret).await?, server, zone.name, "A, AAAA and TXT")
+    Ok(message)
 }
 
 fn check_update(answer: &Message, server: &str, zone: &str, kinds: &str) -> Result<(), String> {
     let code = answer.metadata.response_code;
     let advice = match code {
         ResponseCode::NoError => return Ok(()),
+        ResponseCode::YXRRSet | ResponseCode::NXRRSet => "somebody has just changed the name's records".to_owned(),
         ResponseCode::NotAuth => CHECK_KEY.to_owned(),
         _ => format!("check that the key may update {kinds} records there"),
     };

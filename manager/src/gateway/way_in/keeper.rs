@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
-use skep_backend::way_in::{Records, WayInClient, Zone};
+use skep_backend::way_in::{Records, WayInClient, Zone, wildcards};
 use skep_proto::model::dns_provider::DnsProvider;
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings};
@@ -155,7 +155,7 @@ impl Keeper {
     /// A host below a foreign wildcard leads somewhere already, so it is foreign too.
     async fn look_up(&self, zone: &Zone<'_>, host: &str) -> Result<Records, String> {
         let mut found = self.client.read(zone, host).await?;
-        for wildcard in records::wildcards(host, zone.name) {
+        for wildcard in wildcards(host, zone.name) {
             if found == Records::default() {
                 found = self.client.read(zone, &wildcard).await?;
             }

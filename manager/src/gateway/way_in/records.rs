@@ -47,8 +47,9 @@ pub fn goal(stored: &HostRecords, addresses: BTreeSet<IpAddr>, ttl_seconds: u32,
 pub fn plan(cluster: &str, goal: &Goal, stored: &HostRecords, found: &Records) -> Result<Option<Update>, Obstacle> {
     let others = BTreeSet::from_iter(found.owners.iter().filter(|owner| *owner != cluster).cloned());
     let is_own = found.owners.contains(cluster) && others.is_empty() && found.alias.is_none();
+    let seen = found.addresses.clone();
     if goal.addresses.is_empty() {
-        return Ok(is_own.then(|| Update { former_owners: found.owners.clone(), ..Update::default() }));
+        return Ok(is_own.then(|| Update { seen, former_owners: found.owners.clone(), ..Update::default() }));
     }
     match (&found.alias, others.first()) {
         (Some(target), _) => Err(Obstacle::Alias(target.clone())),
@@ -57,6 +58,7 @@ pub fn plan(cluster: &str, goal: &Goal, stored: &HostRecords, found: &Records) -
         _ if is_own && found.addresses == goal.addresses && stored.ttl_seconds == goal.ttl_seconds => Ok(None),
         _ => Ok(Some(Update {
             addresses: goal.addresses.clone(),
+            seen,
             ttl_seconds: goal.ttl_seconds,
             owner: Some(cluster.to_owned()),
             former_owners: others,
@@ -81,12 +83,6 @@ pub fn conclude(
         }
         Err(foreign) => (HostRecords { obstacle: Some(foreign), ..blank }, RECHECK),
     }
-}
-
-/// The wildcards that may answer for a host without records, the nearest first.
-pub fn wildcards(host: &str, zone: &str) -> Vec<String> {
-    let domains = host.match_indices('.').map(|(at, _)| &host[at + 1..]).filter(|domain| domain.len() >= zone.len());
-    domains.map(|domain| format!("*.{domain}")).filter(|wildcard| wildcard != host).collect()
 }
 
 /// # Errors

@@ -89,14 +89,15 @@ fn only_free_own_and_adopted_names_are_written() {
     let plan = |adopts, found| records::plan("own", &goal(&[1], adopts), &stored, &found);
     let update = Update { addresses: addresses(&[1]), ttl_seconds: 15, owner: Some("own".into()), ..Update::default() };
     for (adopts, found) in [(false, found(&[], None)), (false, found(&[2], Some("own"))), (true, found(&[2], None))] {
-        assert_eq!(plan(adopts, found), Ok(Some(update.clone())));
+        let seen = found.addresses.clone();
+        assert_eq!(plan(adopts, found), Ok(Some(Update { seen, ..update.clone() })));
     }
     assert_eq!(plan(false, found(&[1], Some("own"))), Ok(None));
     assert_eq!(plan(false, found(&[1], None)), Err(Obstacle::Unmarked));
     assert_eq!(plan(false, found(&[], Some("old"))), Err(Obstacle::OtherCluster("old".into())));
     assert_eq!(
         plan(true, found(&[1], Some("old"))),
-        Ok(Some(Update { former_owners: ["old".into()].into(), ..update }))
+        Ok(Some(Update { former_owners: ["old".into()].into(), seen: addresses(&[1]), ..update }))
     );
     assert_eq!(plan(true, Records { alias: Some("a".into()), ..Records::default() }), Err(Obstacle::Alias("a".into())));
 }
@@ -121,8 +122,12 @@ fn an_adoption_outlasts_a_failing_provider_and_counts_once() {
 
 #[test]
 fn wildcards_end_at_the_zone() {
-    assert_eq!(records::wildcards("a.b.example.com", "example.com"), ["*.b.example.com", "*.example.com"]);
-    assert!(["example.com", "*.example.com"].iter().all(|host| records::wildcards(host, "example.com").is_empty()));
+    assert_eq!(skep_backend::way_in::wildcards("a.b.example.com", "example.com"), ["*.b.example.com", "*.example.com"]);
+    assert!(
+        ["example.com", "*.example.com"]
+            .iter()
+            .all(|host| skep_backend::way_in::wildcards(host, "example.com").is_empty())
+    );
 }
 
 #[test]

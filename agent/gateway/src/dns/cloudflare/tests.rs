@@ -8,7 +8,6 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 
 use super::*;
-use crate::lock;
 
 const ZONE: &str = "023e105f4ecef8ad9ca31a8372d0c353";
 
@@ -21,6 +20,9 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
         let body = json!({"success": false, "errors": [{"code": code, "message": message}], "result": null});
         Ok(Response::builder().status(status).body(body.to_string()).unwrap())
     };
+    if head.headers["authorization"] == "Bearer hasty" {
+        return Ok(Response::builder().status(429).header("retry-after", "3600").body(String::new()).unwrap());
+    }
     if head.headers["authorization"] != "Bearer right" {
         return failure(403, 9109, "Invalid access token");
     }
@@ -34,7 +36,7 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
         }
         ("POST", ["zones", ZONE, "dns_records"]) if head.headers["content-type"] == "application/json" => {
             let mut new: Value = serde_json::from_slice(&body).unwrap();
-            if records.iter().any(|known| known["content"] == new["content"]) {
+            if records.iter().any(|known| known["name"] == new["name"] && known["content"] == new["content"]) {
                 return failure(400, 81058, "An identical record already exists.");
             }
             new["id"] = format!("{:032x}", records.len()).into();
@@ -51,7 +53,7 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
     Ok(Response::new(json!({"success": true, "errors": [], "messages": [], "result": result}).to_string()))
 }
 
-async fn start() -> (String, Records) {
+async fn start() -> (Cloudflare, Records) {
     let (listener, records) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Records::default());
     let (base, shared) = (format!("http://{}/client/v4", listener.local_addr().unwrap()), Arc::clone(&records));
     tokio::spawn(async move {
@@ -61,7 +63,7 @@ async fn start() -> (String, Records) {
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
     });
-    (base, records)
+    (Cloudflare { base, ..Cloudflare::default() }, records)
 }
 
 #[tokio::test]
@@ -105,4 +107,29 @@ async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
     assert_eq!(list(&base, &zone, name).await, Ok(vec![Entry::Owner("own".into()), Entry::Address(new)]));
     let records = lock(&records);
     assert_eq!((&records[0], &records[2]["proxied"]), (&mail, &json!(true)));
+}
+
+#[tokio::test]
+async fn a_name_inherits_the_proxy_of_its_nearest_wildcard() {
+    let (base, records) = start().await;
+    let wildcard =
+        |name, proxied| json!({"id": "a", "type": "A", "name": name, "content": "192.0.2.1", "proxied": proxied});
+    // An interrupted write has left this mark.
+    let mark = json!({"id": "b", "type": "TXT", "name": "marked.example.com", "content": "skep-cluster=own"});
+    lock(&records).extend([wildcard("*.example.com", true), wildcard("*.open.example.com", false), mark]);
+    let zone = Zone { name: "example.com", provider: crate::dns::DnsProvider::Cloudflare, secret: "right" };
+    let update = Update { addresses: [[192, 0, 2, 2].into()].into(), owner: Some("own".into()), ..Update::default() };
+    for (name, is_proxied) in [("shop", true), ("a.b", true), ("marked", true), ("a.open", false)] {
+        assert_eq!(write(&base, &zone, &format!("{name}.example.com"), &update).await, Ok(()));
+        assert_eq!(lock(&records).last().unwrap()["proxied"], is_proxied, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn no_request_follows_a_demand_for_a_pause() {
+    let (base, records) = start().await;
+    assert!(change(&base, &Record::example("a", "hasty"), Change::Add).await.unwrap_err().contains("429"));
+    let refused = change(&base, &Record::example("a", "right"), Change::Add).await;
+    assert_eq!(refused.unwrap_err(), "Cloudflare has asked for a pause between requests");
+    assert!(lock(&records).is_empty());
 }
