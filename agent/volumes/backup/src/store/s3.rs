@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -27,7 +27,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// The errors that S3 tells clients to repeat. The library does so only in the first seconds of a request.
 const TEMPORARY: [&str; 5] = ["SlowDown", "RequestTimeout", "InternalError", "ServiceUnavailable", "OperationAborted"];
-const REPEATS: u32 = 4;
+/// How long a job that has begun waits for its bucket, as restic does.
+const OUTAGE: Duration = Duration::from_secs(15 * 60);
+/// The first and the longest pause between two attempts.
+const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 /// What Amazon and MinIO answer to an upload without a checksum into a bucket with a default retention.
 const NO_CHECKSUM: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
 
@@ -36,6 +39,8 @@ pub struct S3 {
     /// A bucket with Object Lock needs a checksum of each upload, which some other servers refuse.
     with_checksums: AmazonS3,
     needs_checksums: AtomicBool,
+    /// Until then a failure is more likely a wrong endpoint than an outage.
+    has_answered: AtomicBool,
     bucket: String,
     prefix: Path,
     request_timeout: Duration,
@@ -81,7 +86,16 @@ impl S3 {
         let runtime =
             runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().map_err(Error::worker)?;
         let (bucket, needs_checksums) = (shown(bucket.name.as_bytes()), AtomicBool::new(false));
-        Ok(Self { client, with_checksums, needs_checksums, bucket, prefix, request_timeout, runtime })
+        Ok(Self {
+            client,
+            with_checksums,
+            needs_checksums,
+            has_answered: AtomicBool::new(false),
+            bucket,
+            prefix,
+            request_timeout,
+            runtime,
+        })
     }
 
     fn path(&self, below: &str) -> Path {
@@ -90,26 +104,41 @@ impl S3 {
 
     /// `None` if the object does not exist.
     fn wait<T>(&self, kind: Kind, call: impl AsyncFn() -> object_store::Result<T>) -> Result<Option<T>, Error> {
-        // Every job reads the configuration first, so a server that is away is noticed soon.
-        let (limit, repeats) = match kind {
-            Kind::Config | Kind::Probe | Kind::Lock => (self.request_timeout, 0),
-            Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => (2 * TRANSFER_TIMEOUT, REPEATS),
+        // Every job reads the configuration first, so a server that is away is noticed soon. A lock is renewed again.
+        let (limit, patience) = match kind {
+            Kind::Config | Kind::Probe | Kind::Lock => (self.request_timeout, Duration::ZERO),
+            Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => (OUTAGE + 2 * TRANSFER_TIMEOUT, OUTAGE),
         };
         let repeated = async {
-            for doublings in 0..repeats {
+            let (mut pause, mut failing_since) = (PAUSES.0, None);
+            loop {
                 match call().await {
-                    Err(error) if code(&error).is_some_and(|code| TEMPORARY.contains(&&*code)) => {}
+                    Err(error)
+                        if self.is_temporary(&error)
+                            && failing_since.get_or_insert_with(Instant::now).elapsed() < patience => {}
                     ended => return ended,
                 }
-                tokio::time::sleep(Duration::from_secs(1 << doublings)).await;
+                tokio::time::sleep(pause).await;
+                pause = PAUSES.1.min(2 * pause);
             }
-            call().await
         };
         match self.runtime.block_on(async { tokio::time::timeout(limit, repeated).await }) {
             Err(_) => Err(Error::Unreachable { cause: format!("no answer came within {} s", limit.as_secs()) }),
             Ok(Ok(value)) => Ok(Some(value)),
             Ok(Err(error)) => self.explain(&error).map_or(Ok(None), Err),
         }
+        .inspect(|_| self.has_answered.store(true, Relaxed))
+    }
+
+    /// A proxy answers 502, 503 or 504 for a server that is away.
+    fn is_temporary(&self, error: &object_store::Error) -> bool {
+        self.has_answered.load(Relaxed)
+            && match code(error) {
+                Some(code) => {
+                    TEMPORARY.contains(&&*code) || ["502", "503", "504"].iter().any(|own| code.starts_with(own))
+                }
+                None => matches!(self.explain(error), Some(Error::Unreachable { .. })),
+            }
     }
 
     /// Shows only the code of an answer, because its text can repeat the access key and the signature.
@@ -231,4 +260,40 @@ fn root_cause(mut error: &dyn std::error::Error) -> String {
         error = source;
     }
     printable(&error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
+    use skep_proto::model::repository::Confidential;
+
+    use super::*;
+
+    /// A server that answers so many requests with "not found", breaks all connections for 1.5 s, and then answers again.
+    fn bucket_with_an_outage(answers: usize) -> S3 {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let mut began = None;
+            for (number, mut stream) in listener.incoming().flatten().enumerate() {
+                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+                if number < answers || began.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(1500) {
+                    _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+                }
+            }
+        });
+        let (name, access_key, secret_key) = ("b".into(), "key".into(), Confidential("secret".into()));
+        // The library's own attempts end at once.
+        S3::new(&Bucket { name, endpoint, access_key, secret_key, ..Bucket::default() }, "r", Duration::ZERO).unwrap()
+    }
+
+    #[test]
+    fn only_a_bucket_that_has_answered_is_waited_for() {
+        let pack = Name { kind: Kind::Pack, id: Id([1; 32]) };
+        let begun = bucket_with_an_outage(1);
+        assert_eq!([(); 2].map(|()| begun.get(pack, None)), [Ok(None), Ok(None)]);
+        assert!(matches!(bucket_with_an_outage(0).get(pack, None), Err(Error::Unreachable { .. })));
+    }
 }
