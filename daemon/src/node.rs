@@ -194,9 +194,14 @@ impl NodeServices {
         &self.images
     }
 
+    /// One on a failed disk is not reported, so that its standby takes over.
+    fn usable_volumes(&self) -> impl Iterator<Item = Volume> {
+        self.volumes.list().into_iter().filter(|volume| !self.volumes.has_failed(&volume.name))
+    }
+
     /// Volumes that pin their tasks to this node.
     pub fn pinned_volumes(&self) -> Vec<String> {
-        let all = self.volumes.list().into_iter().filter(|volume| volume.labels.contains_key(PINNED_LABEL));
+        let all = self.usable_volumes().filter(|volume| volume.labels.contains_key(PINNED_LABEL));
         all.map(|volume| volume.name).take(MAX_REPORTED).collect()
     }
 
@@ -208,7 +213,7 @@ impl NodeServices {
                 && volume.options.is_empty()
                 && ![ANONYMOUS, PINNED_LABEL, SCRATCH_LABEL].iter().any(|l| volume.labels.contains_key(*l))
         };
-        self.volumes.list().into_iter().filter(is_local).map(|volume| volume.name).take(MAX_REPORTED).collect()
+        self.usable_volumes().filter(is_local).map(|volume| volume.name).take(MAX_REPORTED).collect()
     }
 
     /// The labels with which volumes ask for backups and standbys.

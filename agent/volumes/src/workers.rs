@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use skep_proto::model::NodeDescription;
+use skep_proto::model::standby::Lag;
 use skep_proto::model::transfer::{TransferReport, TransferStage, VolumeOrders};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -64,8 +65,18 @@ impl Report {
         self.set(TransferReport::failed(&self.name, self.epoch, &error.to_string()));
     }
 
+    /// It keeps the lag that was set.
     pub fn set(&self, report: TransferReport) {
-        self.replace(Some(report));
+        self.replace(Some(TransferReport { lag: self.present().and_then(|known| known.lag), ..report }));
+    }
+
+    /// Adds to the present report.
+    pub fn set_lag(&self, lag: Lag) {
+        self.replace(self.present().map(|known| TransferReport { lag: Some(lag), ..known }));
+    }
+
+    fn present(&self) -> Option<TransferReport> {
+        self.describe.borrow().transfer(&self.name, self.epoch).cloned()
     }
 
     /// Reports the result, and keeps the report until the worker is ended.

@@ -21,7 +21,7 @@ use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::stack::release::Release;
-use skep_proto::model::standby::Standby;
+use skep_proto::model::standby::{Lag, Standby};
 use skep_proto::model::transfer::{TransferReport, TransferStage};
 use skep_proto::model::{
     Availability, ClusterVolume, Meta, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp,
@@ -183,6 +183,10 @@ impl NodeOverview {
     /// Why its standby copy is not updated.
     pub fn standby_error(&self, standby: &Standby) -> Option<&str> {
         self.report(standby).map(|report| &*report.error).filter(|error| !error.is_empty())
+    }
+
+    pub fn lag(&self, standby: &Standby) -> Option<Lag> {
+        self.report(standby)?.lag
     }
 
     /// Whether it is up, and its standby copy is complete and being updated.

@@ -83,6 +83,9 @@ impl ClusterStore for StoreAdapter {
                 let backups = changed.description.transfers.iter_mut().filter_map(|report| report.backup.as_mut());
                 backups.for_each(|backup| backup.warning.clear());
             }
+            if !state.supports(Feature::MeasuredLoss) {
+                changed.description.transfers.iter_mut().for_each(|report| report.lag = None);
+            }
             if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }

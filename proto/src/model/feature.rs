@@ -87,6 +87,8 @@ pub enum Feature {
     Phases,
     /// An update is judged by the answers of its tasks.
     JudgedAnswers,
+    /// Standbys report the ages of their copies, and a volume remembers several failovers.
+    MeasuredLoss,
 }
 
 impl Feature {
@@ -120,7 +122,7 @@ impl Feature {
             | Self::Revocations
             | Self::BackupWarnings
             | Self::PathProbes => 16,
-            Self::SharedPorts | Self::Transactions | Self::Phases | Self::JudgedAnswers => 17,
+            Self::SharedPorts | Self::Transactions | Self::Phases | Self::JudgedAnswers | Self::MeasuredLoss => 17,
         }
     }
 

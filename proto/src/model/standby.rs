@@ -70,6 +70,34 @@ pub struct StandbyCopy {
     pub age: Duration,
 }
 
+/// How old a standby's copy gets, as the standby measures it. Both are rounded up to a [step](Self::step), since each
+/// change is a write to the managers' log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Lag {
+    /// The copy is younger. The standby raises this shortly before it would be wrong.
+    pub bound: Duration,
+    /// The highest bound of the last day, since the standby's daemon started.
+    pub worst: Duration,
+}
+
+impl Lag {
+    /// The first step above `age`.
+    pub fn step(age: Duration) -> Duration {
+        Self::steps().find(|step| *step > age).unwrap_or(Duration::MAX)
+    }
+
+    /// Whether the copy gets older than `limit`, whatever the rounding has added.
+    pub fn exceeds(self, limit: Duration) -> bool {
+        Self::steps().any(|step| (limit..self.bound).contains(&step))
+    }
+
+    fn steps() -> impl Iterator<Item = Duration> {
+        let seconds = [5, 10, 15, 20, 30, 45, 60, 90, 120, 180, 300, 420, 600, 900, 1200, 1800, 2700];
+        let hours = (0..16).flat_map(|doublings| [3600 << doublings, 5400 << doublings]);
+        seconds.into_iter().chain(hours).map(Duration::from_secs)
+    }
+}
+
 /// A standby as `GET /skep/volumes` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

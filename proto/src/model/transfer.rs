@@ -10,7 +10,7 @@ use super::backup::{BackupOrder, SavedBackup, ServedFolder};
 use super::container::RegistryAuth;
 use super::pod::Pull;
 use super::recovery::RestoreOrder;
-use super::standby::{PrimaryOrder, StandbyCopy, StandbyOrder};
+use super::standby::{Lag, PrimaryOrder, StandbyCopy, StandbyOrder};
 use super::{ContainerSpec, NodeId, Timestamp, VolumeId};
 
 /// A move in progress. Volumes that a task uses together have the same one, and the same epoch.
@@ -140,11 +140,13 @@ pub struct TransferReport {
     pub copy: Option<StandbyCopy>,
     /// What a run has saved, even if it failed afterwards.
     pub backup: Option<SavedBackup>,
+    /// Of a standby that has completed a round. Stored since cluster version 17.
+    pub lag: Option<Lag>,
 }
 
 impl TransferReport {
     pub fn new(name: &str, epoch: u64, stage: TransferStage) -> Self {
-        Self { name: name.to_owned(), epoch, stage, error: String::new(), copy: None, backup: None }
+        Self { name: name.to_owned(), epoch, stage, error: String::new(), copy: None, backup: None, lag: None }
     }
 
     pub fn failed(name: &str, epoch: u64, error: &str) -> Self {

@@ -69,8 +69,8 @@ pub struct ClusterVolume {
     /// `labels` are those with which the volume was created, so they stay while its services have none. This and the
     /// following field are stored since cluster version 13.
     pub has_own_labels: bool,
-    /// The last automatic one, until an operator has acknowledged it.
-    pub failover: Option<Failover>,
+    /// The automatic ones, oldest first, until an operator has acknowledged them.
+    pub failovers: Vec<Failover>,
     /// This and the following field are stored since cluster version 16.
     pub inherited: Option<Inherited>,
     /// Set if the record stands for no volume, but for a path of its owner that is backed up with a stack.

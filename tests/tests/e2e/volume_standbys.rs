@@ -66,6 +66,18 @@ fn a_node_that_is_cut_off_stops_before_its_standby_takes_over() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_standby_takes_over_from_a_disk_that_has_turned_read_only() {
+    let counter = Counter::start(1);
+    let (lab, copied) = (&counter.lab, protect(&counter, "auto"));
+    // The container keeps its own mount and writes on, so only the lease can stop it.
+    let (before, folder) = (counter.log(), lab.root("w1").join("volumes/data").display().to_string());
+    lab.lab(&["exec", "w1", "--", "mount", "--bind", "-o", "ro", &folder, &folder]).unwrap();
+    assert!(counter.continues_on("w2", &before) > copied);
+    assert_one_writer(&counter);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_leased_volume_outlives_the_managers_or_its_standby_but_not_both() {
     let counter = Counter::start(1);
     let lab = &counter.lab;

@@ -17,6 +17,7 @@
 //! rename(2) creates and removes a volume atomically, so a volume under its name is complete.
 
 mod copies;
+mod failed;
 mod lease;
 mod mount;
 mod moves;
@@ -152,6 +153,8 @@ struct Inner {
     standbys: watch::Sender<BTreeMap<String, Timestamp>>,
     /// Locked before `volumes`.
     pauses: Mutex<BTreeMap<String, LongPause>>,
+    /// A name for each [`failed::FailedDisk`].
+    failed: Mutex<Vec<String>>,
 }
 
 /// The content of `volume.json` and `plugin.json`.
@@ -179,7 +182,7 @@ impl Volumes {
             let plugins = plugin::Places::default();
             let leases = Leases::read(&root, volumes.keys());
             let (seals, volumes) = (Mutex::new(moves::read_seals(&root, volumes.keys())), Mutex::new(volumes));
-            let (mounting, changed, progress, standbys, pauses) = Default::default();
+            let (mounting, changed, progress, standbys, pauses, failed) = Default::default();
             Ok(Self(Arc::new(Inner {
                 root,
                 clock,
@@ -191,6 +194,7 @@ impl Volumes {
                 changed,
                 progress,
                 standbys,
+                failed,
                 pauses,
             })))
         })

@@ -27,6 +27,9 @@ use crate::TransferError;
 use crate::protection::store::{CopyStore, Follower};
 use crate::protection::{Barrier, StandbyGrants};
 
+/// Between two checks of the disk of a volume with automatic failover.
+const DISK_CHECK: Duration = Duration::from_secs(2);
+
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct NodeCopies {
@@ -130,6 +133,19 @@ impl CopyStore for NodeCopies {
 
     async fn renew_lease(&self, name: &str, until: Duration) {
         self.volumes.runner.renew_lease(name, until).await;
+    }
+
+    async fn watch_disk(&self, name: &str) {
+        let mut failure = None;
+        loop {
+            let (volumes, own) = (self.volumes.runner.volumes.clone(), name.to_owned());
+            let found = skep_io::task::spawn_blocking(move || volumes.check_disk(&own).err()).await.ok().flatten();
+            if let (None, Some(new)) = (&failure, &found) {
+                tracing::error!(volume = name, error = %new.error, "the volume's disk does not write: it counts as lost");
+            }
+            failure = found;
+            tokio::time::sleep(DISK_CHECK).await;
+        }
     }
 
     async fn kill_users(&self, name: &str) -> Result<(), TransferError> {

@@ -1,6 +1,7 @@
 //! This node's part in standbys, leases, backups and restores. [`skep_proto::model::standby`] has the rules for leases.
 
 mod barrier;
+mod lag;
 mod primary;
 mod remembered;
 mod standby;

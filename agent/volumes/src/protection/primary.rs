@@ -29,7 +29,9 @@ impl Protector {
             std::future::pending::<()>().await;
         };
         if order.is_leased {
-            tokio::join!(offer, self.renew(&order, &granted));
+            // The leader ends the lease of a volume that is lost, but only if a standby can take over.
+            let disks = join_all(order.volumes.iter().map(|name| self.store.watch_disk(name)));
+            tokio::join!(offer, self.renew(&order, &granted), disks);
         } else {
             offer.await;
         }

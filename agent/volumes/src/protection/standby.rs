@@ -8,10 +8,11 @@ use std::time::Duration;
 use skep_proto::model::NodeId;
 use skep_proto::model::standby::{LEASE_WAIT, StandbyOrder};
 use skep_proto::model::transfer::{TransferReport, TransferStage};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
-use super::Protector;
+use super::{Protector, lag};
 use crate::TransferError;
 use crate::workers::{Report, persist, wait_for};
 
@@ -82,13 +83,14 @@ impl Protector {
     pub(super) async fn stand_by(self: Arc<Self>, first: StandbyOrder) {
         let grants = self.store.grants().register(first.epoch);
         let report = Report::new(&self.describe, &first.volumes[0], first.epoch);
+        let (copied, copies) = watch::channel(None);
         let copy = async {
             let mut order = first.clone();
             loop {
                 let work = async {
                     match order.fence {
                         Some(epoch) => self.take_over(&order, epoch, &grants).await,
-                        None => self.follow(&order, &grants, &report).await,
+                        None => self.follow(&order, &grants, &report, &copied).await,
                     }
                 };
                 let changed = self.next_order(&first, |next| (next.fence, next.owner) != (order.fence, order.owner));
@@ -99,7 +101,7 @@ impl Protector {
                 };
             }
         };
-        tokio::join!(copy, self.fetch_images(first.clone()));
+        tokio::join!(copy, self.fetch_images(first.clone()), lag::report(&report, first.interval, copies));
     }
 
     /// The order for the same standby, once `is_new` holds for it.
@@ -127,7 +129,13 @@ impl Protector {
         }
     }
 
-    async fn follow(&self, order: &StandbyOrder, grants: &Registration<'_>, report: &Report) -> Infallible {
+    async fn follow(
+        &self,
+        order: &StandbyOrder,
+        grants: &Registration<'_>,
+        report: &Report,
+        copied: &watch::Sender<Option<Instant>>,
+    ) -> Infallible {
         grants.update(|grantor| grantor.owner = order.owner.map(|owner| owner.node));
         // Broken connections and failed rounds since the last good round.
         let (mut succeeded, mut failures) = (Instant::now(), [0u32; 2]);
@@ -139,18 +147,19 @@ impl Protector {
                 // The owner may have got its present lease before it knew of this standby.
                 grants.update(|grantor| grantor.last = Instant::now());
                 loop {
-                    let next = Instant::now() + order.interval;
+                    let requested = Instant::now();
                     let last_round = self.next_order(order, |_| true).await.last_round;
                     follower.round().await?;
                     (succeeded, failures) = (Instant::now(), [0; 2]);
                     report.stage(TransferStage::CaughtUp);
+                    copied.send_replace(Some(requested));
                     let changed = self.next_order(order, |next| next.last_round != last_round);
                     if let Some(epoch) = last_round {
                         let sent = Report::new(&self.describe, &order.volumes[0], epoch);
                         sent.stage(TransferStage::Done);
                         changed.await;
                     } else {
-                        _ = tokio::time::timeout_at(next, changed).await;
+                        _ = tokio::time::timeout_at(requested + order.interval, changed).await;
                     }
                 }
             };

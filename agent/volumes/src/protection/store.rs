@@ -24,6 +24,8 @@ pub trait CopyStore: Send + Sync + 'static {
     /// Applies to running containers too, and holds after a restart.
     async fn require_lease(&self, name: &str, is_required: bool) -> Result<(), TransferError>;
     async fn renew_lease(&self, name: &str, until: Duration);
+    /// Keeps the volume off the node's list while its disk does not write, until the future is dropped. It never ends.
+    async fn watch_disk(&self, name: &str);
     /// Kills the containers that use the volume, without letting frozen ones run.
     async fn kill_users(&self, name: &str) -> Result<(), TransferError>;
     /// Lets a standby fetch rounds until the result is dropped.

@@ -13,10 +13,13 @@ use crate::overview::Overview;
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
     let of_record = |record: &ClusterVolume| match super::speaks_for_stack(overview, record) {
-        true => [target(overview, record), lease(overview, record), failover(overview, record)],
-        false => [target(overview, record), None, None],
+        true => {
+            let failovers = (0..record.failovers.len()).map(|position| failover(overview, record, position));
+            Vec::from_iter(target(overview, record).into_iter().chain(lease(overview, record)).chain(failovers))
+        }
+        false => Vec::from_iter(target(overview, record)),
     };
-    let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).flatten().chain(diverged(overview));
+    let of_records = overview.volumes.iter().flat_map(|record| of_record(record)).chain(diverged(overview));
     let of_records = of_records.chain(overview.volumes.iter().filter_map(|record| apart(overview, record)));
     paused(overview).into_iter().chain(unrecorded(overview)).chain(templated(overview)).chain(of_records).collect()
 }
@@ -113,8 +116,9 @@ fn lease(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
     })
 }
 
-fn failover(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
-    let (Failover { at, from, lost }, name) = (record.failover.as_ref()?, record.name());
+fn failover(overview: &Overview, record: &ClusterVolume, position: usize) -> Finding {
+    let (Failover { at, from, lost }, name) = (&record.failovers[position], record.name());
+    let topic = if position == 0 { "failover".to_owned() } else { format!("failover-{}", position + 1) };
     let what = record
         .gathered_with()
         .map_or_else(|| format!("The volume {name}"), |stack| format!("The data of the stack {stack}"));
@@ -140,14 +144,14 @@ fn failover(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
         advice.push(Advice::command("Find the snapshot", "skep volume snapshot ls"));
     }
     advice.push(Advice::command("End this finding", format!("skep volume failover {} --acknowledge", quote(name))));
-    Some(Finding {
+    Finding {
         outcome: Outcome::Warning,
         problem: format!("{what} has failed over from {from}, and {writes}"),
         cause,
         advice,
         since: *at,
-        ..about_volume(Code::VolumeFailedOver, name, "failover")
-    })
+        ..about_volume(Code::VolumeFailedOver, name, &topic)
+    }
 }
 
 /// Takeovers that restored managers have not adopted. A move or a recovery of their own ends with a later epoch.
@@ -253,7 +257,7 @@ mod tests {
     #[test]
     fn a_failover_and_a_lease_that_needs_one_machine_are_findings() {
         let failed_over = problems(&[], |record, _| {
-            record.failover = Some(Failover { at: Timestamp(1), from: "w1".into(), lost: None })
+            record.failovers = vec![Failover { at: Timestamp(1), from: "w1".into(), lost: None }]
         });
         assert_eq!(failed_over, ["The volume data has failed over from w1, and may lack its last writes"]);
         assert!(problems(&[], |record, _| record.is_leased = true)[0].contains("cannot fail over"));
@@ -296,8 +300,8 @@ mod tests {
         world.node("w2").state = skep_proto::model::NodeState::Down;
         for (from, start) in [("w1", "w1 is back"), ("w2", "When w2 is back"), ("w3", "w3 was removed")] {
             let mut record = volume("data", &world.nodes[0], &[]);
-            record.failover = Some(Failover { at: Timestamp(1), from: from.into(), lost: None });
-            let cause = failover(&world.overview(), &record).unwrap().cause;
+            record.failovers = vec![Failover { at: Timestamp(1), from: from.into(), lost: None }];
+            let cause = failover(&world.overview(), &record, 0).cause;
             assert!(cause.starts_with(start), "{cause}");
         }
     }

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use skep_proto::command_line::quote;
-use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
+use skep_proto::labels::{BACKUP_LABEL, MAX_LOSS_LABEL, STANDBY_LABEL};
 use skep_proto::model::ClusterVolume;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
 use skep_proto::model::standby::Standby;
+use skep_proto::units::format_duration;
 
 use super::{about_volume, volumes};
 use crate::overview::{NodeOverview, Overview};
@@ -34,9 +35,13 @@ fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     // Without its owner, no standby is placed or updated. An owner that is down has a finding of its own.
     let has_owner = overview.node_of(record.owner).is_some_and(NodeOverview::is_ready);
     let failing = || record.standbys.iter().find_map(|standby| failing(overview, record, standby));
+    let behind = || record.standbys.iter().find_map(|standby| behind(overview, record, standby));
     let down = || record.standbys.iter().find_map(|standby| down(overview, record, standby));
-    let standby =
-        if has_owner { missing(overview, record).or_else(failing).or_else(down) } else { orphaned(overview, record) };
+    let standby = if has_owner {
+        missing(overview, record).or_else(failing).or_else(behind).or_else(down)
+    } else {
+        orphaned(overview, record)
+    };
     [failed_recovery(overview, record), standby, no_backup(record)].into_iter().flatten().collect()
 }
 
@@ -105,13 +110,40 @@ fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Op
     Some(Finding {
         outcome: Outcome::Failed,
         problem: format!("The standby of the volume {} on node {} is not updated: {error}", record.name(), node.name()),
-        cause: "A failover would lose everything that was written since its last complete copy.".into(),
+        cause:
+            "A failover would lose everything that was written since its last complete copy. Another node gets a copy \
+                too, if one is suitable."
+                .into(),
         advice: vec![
             Advice::command("See how far it is behind", "skep volume ls --cluster"),
             Advice::command("Check the disks and the connections of the nodes", "skep doctor"),
         ],
         since: node.node.meta.updated_at,
         ..about_volume(Code::StandbyNotUpdated, record.name(), "standby")
+    })
+}
+
+fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
+    let (name, limit) = (record.name(), record.protection().max_loss);
+    let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
+    if record.is_busy() || !node.lag(standby)?.exceeds(limit) {
+        return None;
+    }
+    let limit = format_duration(limit);
+    Some(Finding {
+        outcome: Outcome::Failed,
+        problem: format!("The standby of the volume {name} on node {} is more than {limit} behind", node.name()),
+        cause: format!(
+            "It would take over only with your consent. The data changes faster than the disks or the link from {} can \
+             copy it. Another node gets a copy too, if one is suitable.",
+            record.owner_name
+        ),
+        advice: vec![
+            Advice::command("See how far it is behind", "skep volume ls --cluster"),
+            Advice::text(&format!("If that loss is acceptable, raise the volume's label {MAX_LOSS_LABEL}")),
+        ],
+        since: node.node.meta.updated_at,
+        ..about_volume(Code::StandbyBehind, name, "standby")
     })
 }
 
@@ -178,6 +210,8 @@ mod tests {
     use skep_proto::model::NodeState;
     use skep_proto::model::finding::Object;
     use skep_proto::model::recovery::{Origin, Recovery};
+    use skep_proto::model::standby::Lag;
+    use skep_proto::model::transfer::{TransferReport, TransferStage};
     use skep_proto::model::volume::Inherited;
 
     use super::*;
@@ -297,5 +331,21 @@ mod tests {
         overview.volumes.extend([record.into(), other.into()]);
         let [found] = &find_all(&overview)[..] else { panic!("there is not one finding") };
         assert!(["data", "files"].into_iter().all(|name| found.concerns(&Object::Volume(name.into()))));
+    }
+
+    #[test]
+    fn a_copy_that_is_too_old_to_take_over_is_a_finding() {
+        let mut world = Sample::new(&["m1", "w1"]);
+        let mut record = volume("data", &world.nodes[0], &[("skep.standby", "1"), ("skep.backup", "@daily")]);
+        record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
+        let mut with_bound = |seconds| {
+            let bound = std::time::Duration::from_secs(seconds);
+            let lag = Some(Lag { bound, worst: 2 * bound });
+            world.nodes[1].description.transfers =
+                vec![TransferReport { lag, ..TransferReport::new("data", 7, TransferStage::CaughtUp) }];
+            problems(&world, &record)
+        };
+        assert_eq!(with_bound(300), [""; 0]);
+        assert_eq!(with_bound(420), ["Failed: The standby of the volume data on node w1 is more than 5m behind"]);
     }
 }

@@ -34,6 +34,13 @@ pub(super) fn write(text: &mut Text, overview: &Overview) {
         (labels.clone(), ready.count() as u64)
     });
     gauge(text, "skep_volume_ready_standbys", "Standbys that are up, have a complete copy, and no error.", ready);
+    let worst = wanted.iter().flat_map(|(labels, _, standbys)| {
+        standbys.iter().filter_map(move |one| {
+            let node = overview.node_of(one.node)?;
+            Some(([labels.clone(), vec![("node", node.name().to_owned())]].concat(), node.lag(one)?.worst.as_secs()))
+        })
+    });
+    gauge(text, "skep_volume_standby_worst_lag_seconds", "Highest age of the copy in the last day, rounded up.", worst);
 }
 
 /// How far standbys are behind, which only their nodes know.

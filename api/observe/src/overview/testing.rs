@@ -58,7 +58,7 @@ pub fn volume(name: &str, owner: &Node, labels: &[(&str, &str)]) -> ClusterVolum
         recovery: None,
         recovery_failure: None,
         has_own_labels: false,
-        failover: None,
+        failovers: Vec::new(),
         inherited: None,
         folder: None,
     }

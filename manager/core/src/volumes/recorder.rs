@@ -116,7 +116,7 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         recovery: None,
         recovery_failure: None,
         has_own_labels: false,
-        failover: None,
+        failovers: Vec::new(),
         inherited: None,
         folder: None,
     }

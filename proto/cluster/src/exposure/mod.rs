@@ -16,6 +16,7 @@ use skep_proto::model::node::NodeState;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::standby::Lag;
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{ClusterVolume, Node, ServiceSpec, Timestamp, sent_files};
 use skep_proto::units::format_duration;
@@ -62,6 +63,9 @@ pub enum IfNodeDies {
         node: String,
         every: Duration,
         is_automatic: bool,
+        /// `None` while a node of an earlier release does not measure it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lag: Option<Lag>,
     },
     /// What its backup lacks is lost.
     #[default]
@@ -197,25 +201,27 @@ impl<'a> Facts<'a> {
 
     fn standby(&self, record: &ClusterVolume) -> Result<IfNodeDies, Obstacle> {
         let mut obstacle = if record.is_busy() { Obstacle::Copying } else { Obstacle::NoNode };
+        let mut usable = Vec::new();
         for standby in &record.standbys {
             let Some(node) = self.state.node(standby.node) else { continue };
             let name = node.description.hostname.clone();
             obstacle = match node.description.transfers.iter().find(|report| report.epoch == standby.epoch) {
                 _ if node.state != NodeState::Ready => Obstacle::Failed(format!("its standby {name} is down")),
                 Some(report) if report.stage == TransferStage::Failed => Obstacle::Failed(report.error.clone()),
-                Some(_) if record.moving.is_none() => {
-                    let keeps_leader = self.managers >= 3
-                        || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
-                    return Ok(IfNodeDies::Standby {
-                        node: name,
-                        every: record.protection().interval,
-                        is_automatic: record.is_leased && keeps_leader,
-                    });
+                Some(report) if record.moving.is_none() => {
+                    usable.push((report.lag, name));
+                    continue;
                 }
                 Some(_) | None => Obstacle::Copying,
             };
         }
-        Err(obstacle)
+        // The newest copy takes over.
+        let (lag, node) = usable.into_iter().min_by_key(|(lag, _)| (lag.is_none(), *lag)).ok_or(obstacle)?;
+        let Protection { interval: every, max_loss, .. } = record.protection();
+        let keeps_leader =
+            self.managers >= 3 || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
+        let is_automatic = record.is_leased && keeps_leader && !lag.is_some_and(|lag| lag.exceeds(max_loss));
+        Ok(IfNodeDies::Standby { node, every, is_automatic, lag })
     }
 
     fn image(&self, reference: &str, last: Option<&SavedBackup>) -> Option<Exposed> {
@@ -269,12 +275,15 @@ impl Exposed {
     pub fn loss_with_node(&self, now: Timestamp) -> String {
         match &self.if_node_dies {
             IfNodeDies::NoLoss => "nothing".into(),
-            IfNodeDies::Standby { node, every, is_automatic } => {
-                format!(
-                    "about {}; {node} takes over{}",
-                    format_duration(*every),
-                    if *is_automatic { "" } else { " on your command" }
-                )
+            IfNodeDies::Standby { node, every, is_automatic, lag } => {
+                let loss = match *lag {
+                    Some(Lag { bound, worst }) if worst > bound => {
+                        format!("up to {} ({} in the last day)", format_duration(bound), format_duration(worst))
+                    }
+                    Some(Lag { bound, .. }) => format!("up to {}", format_duration(bound)),
+                    None => format!("about {}", format_duration(*every)),
+                };
+                format!("{loss}; {node} takes over{}", if *is_automatic { "" } else { " on your command" })
             }
             IfNodeDies::NoStandby => self.loss_since(self.backup, now),
             IfNodeDies::Unknown => "unknown".into(),

@@ -7,7 +7,7 @@ use skep_proto::model::backup::{
 use skep_proto::model::protection::{Capture, Hooks};
 use skep_proto::model::recovery::{LastRound, Origin, Recovery, RestoreOrder};
 use skep_proto::model::repository::{Bucket, Confidential, RepositoryKey, Retention};
-use skep_proto::model::standby::{PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
+use skep_proto::model::standby::{Lag, PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
 use skep_proto::model::transfer::VolumeOrders;
 
 use super::DecodeError;
@@ -38,6 +38,7 @@ record!(Standby { node, epoch });
 record!(PrimaryOrder { volumes, standbys, is_leased, max_pause });
 record!(StandbyPeer { peer, epoch });
 record!(StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round });
+record!(Lag { bound, worst });
 record!(StandbyCopy { epoch, age });
 record!(Recovery {
     group,

@@ -313,7 +313,7 @@ structs! {
     }
     Listener { protocol, port, address, program }
     VolumeLabels { name, labels }
-    TransferReport { name, epoch, stage, error, copy, backup }
+    TransferReport { name, epoch, stage, error, copy, backup, lag }
     MoveFailure { reason, at, to, attempts, requested }
     Capture { is_live, max_pause }
     Hooks { service, container, before, dump, after, timeout }
@@ -338,6 +338,7 @@ structs! {
     StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round }
     LostSpan { from, to }
     StandbyCopy { epoch, age }
+    Lag { bound, worst }
     Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off, last_round, held_for, lost }
     Origin { volume, target, name }
     RestoreOrder { name, epoch, origin, repository, is_last, folder }

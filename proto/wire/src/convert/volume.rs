@@ -31,7 +31,7 @@ record!(ClusterVolume {
     recovery,
     recovery_failure,
     has_own_labels,
-    failover,
+    failovers,
     inherited,
     folder,
 });
@@ -46,7 +46,7 @@ record!(AssignedVolume { name, epoch, role, peer, is_last, images });
 choice!(VolumeRole { Own, Send, Receive, Retire, Discard, SetAside, Seal });
 record!(TransferPeer { node, index });
 record!(TaskImage { reference, auth, pull });
-record!(TransferReport { name, epoch, stage, error, copy, backup });
+record!(TransferReport { name, epoch, stage, error, copy, backup, lag });
 choice!(TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done });
 record!(Inherited { stack, labels, is_gathered });
 record!(StackPath { stack, path });

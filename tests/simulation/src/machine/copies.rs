@@ -133,6 +133,11 @@ impl CopyStore for Copies {
         self.disk.renew_lease(name, until);
     }
 
+    async fn watch_disk(&self, _: &str) {
+        // A simulated disk fails by losing its volumes.
+        std::future::pending().await
+    }
+
     async fn kill_users(&self, name: &str) -> Result<(), TransferError> {
         work(200).await;
         self.disk.kill_users(name);

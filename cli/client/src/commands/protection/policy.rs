@@ -222,7 +222,7 @@ fn remarks(exposure: &Exposure) -> Vec<String> {
     let mut lines =
         Vec::from_iter(exposure.data.iter().filter_map(Exposed::explanation).map(|text| format!("{text}.")));
     if exposure.data.iter().any(|one| matches!(one.if_node_dies, IfNodeDies::Standby { is_automatic: false, .. })) {
-        lines.push("A manual failover is `skep volume failover`. Automatic failover needs three nodes, a leader after the loss, and all data in volumes.".into());
+        lines.push("A manual failover is `skep volume failover`. Automatic failover needs three nodes, a leader after the loss, all data in volumes, and a copy within --max-loss.".into());
     }
     lines.push(match exposure.protection() {
         None => format!("The stack is not protected: `skep stack protect {stack}` adds a standby and backups."),

@@ -25,6 +25,8 @@ use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
 
 /// How long the failure of a request is shown.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
+/// Failovers that a record remembers until they are acknowledged.
+const MAX_FAILOVERS: usize = 16;
 
 pub(super) enum Step {
     /// Into the last phase, on that node.
@@ -54,11 +56,13 @@ pub fn request(
     }
     if request.acknowledge {
         let record = labels::find_only(state, name, env.rng)?;
-        record.failover.as_ref().ok_or_else(|| ProtectionError::NoFailover(name.to_owned()))?;
-        let together =
-            state.volumes().values().filter(|other| (other.owner, &other.failover) == (record.owner, &record.failover));
+        let last = record.failovers.last().ok_or_else(|| ProtectionError::NoFailover(name.to_owned()))?;
+        let together = state
+            .volumes()
+            .values()
+            .filter(|other| other.owner == record.owner && other.failovers.last() == Some(last));
         return Ok(VolumeGroup { state, records: together.map(|other| &**other).collect() }
-            .change(|record| record.failover = None));
+            .change(|record| record.failovers.clear()));
     }
     if request.origin.is_some() {
         restore::request(state, name, request, node, env)
@@ -186,7 +190,9 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, recovery.last_round.is_none())));
             record.interrupted = true;
             if !recovery.requested && state.supports(Feature::Lineages) {
-                record.failover = Some(Failover { at: now, from: record.owner_name.clone(), lost: recovery.lost });
+                record.failovers.push(Failover { at: now, from: record.owner_name.clone(), lost: recovery.lost });
+                let kept = if state.supports(Feature::MeasuredLoss) { MAX_FAILOVERS } else { 1 };
+                record.failovers.drain(..record.failovers.len().saturating_sub(kept));
             }
             if let Some(origin) =
                 recovery.origin.filter(|origin| origin.volume == record.name() && !origin.target.is_empty())

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::protection::Protection;
-use skep_proto::model::standby::Standby;
+use skep_proto::model::standby::{Lag, Standby};
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId};
 
@@ -16,6 +16,10 @@ use crate::volumes::group::{VolumeGroup, is_lost};
 
 /// A standby that is down this long is replaced. A reboot is shorter.
 const ABSENCE: Duration = Duration::from_secs(600);
+/// A standby whose rounds fail gets a successor once its copy is this much older than the interval.
+const FAILING: Duration = Duration::from_secs(15);
+/// The time that a standby has to catch up with an owner that has just returned.
+const RECONNECTING: Duration = Duration::from_secs(20);
 
 /// The records that have the same standbys as this one, by name.
 pub(super) fn members<'a>(state: &'a State, record: &'a ClusterVolume) -> Vec<&'a ClusterVolume> {
@@ -81,8 +85,8 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
     })
 }
 
-/// The present standbys that stay, and new ones; sorted. One that has become unsuitable stays until enough others have
-/// a copy.
+/// The present standbys that stay, and new ones; sorted. One that is unsuitable or does not keep up stays until enough
+/// others have a current copy. The fault may be the owner's, so each gets one successor at most.
 fn choose<'a>(
     round: &mut Round<'a>,
     group: &VolumeGroup<'a>,
@@ -92,21 +96,36 @@ fn choose<'a>(
 ) -> Vec<NodeId> {
     let state = round.state;
     let first = group.records.iter().map(|record| record.name()).min().unwrap_or_default();
-    let (mut suitable, mut others) = (Vec::new(), Vec::new());
+    let Protection { interval, max_loss, .. } = strictest(&group.records);
+    let (mut suitable, mut behind, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for standby in before {
         let Some(node) = state.nodes().get(standby.node) else { continue };
         let report = node.description.transfer(first, standby.epoch);
         let has_copy = report.is_some_and(|report| report.stage == TransferStage::CaughtUp);
+        let is_behind = report.is_some_and(|report| match report.stage {
+            TransferStage::Failed => report.lag.is_none_or(|lag| lag.exceeds(interval + FAILING)),
+            _ => report.lag.is_some_and(|lag| lag.exceeds(max_loss.max(Lag::step(interval)))),
+        });
         let is_absent = is_lost(node) && round.has_reached(node.meta.updated_at.after(ABSENCE));
-        if suits(group, node) && !is_absent { &mut suitable } else { &mut others }.push((!has_copy, node.id));
+        let into = match is_behind {
+            _ if is_absent || !suits(group, node) => &mut others,
+            true => &mut behind,
+            false => &mut suitable,
+        };
+        into.push((!has_copy, node.id));
     }
     suitable.sort_unstable();
-    suitable.truncate(wanted);
     let copies = suitable.iter().filter(|(lacks_copy, _)| !lacks_copy).count();
+    if copies >= wanted {
+        suitable.truncate(wanted);
+        behind.clear();
+    }
     others.sort_unstable();
-    others.truncate(wanted - copies);
-    let mut nodes: Vec<NodeId> = suitable.iter().chain(&others).map(|(_, node)| *node).collect();
-    for _ in suitable.len()..wanted {
+    others.truncate(wanted.saturating_sub(copies));
+    let mut nodes: Vec<NodeId> = suitable.iter().chain(&behind).chain(&others).map(|(_, node)| *node).collect();
+    let may_succeed = behind.is_empty() || round.has_reached(owner.meta.updated_at.after(RECONNECTING));
+    let present = suitable.len() + if may_succeed { behind.len().saturating_sub(wanted) } else { behind.len() };
+    for _ in present..wanted {
         let Some(node) = best(round, group, owner, &nodes) else { break };
         nodes.push(node);
     }

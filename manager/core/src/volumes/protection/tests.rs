@@ -3,6 +3,7 @@ mod lineage;
 mod ownership;
 mod shutdown;
 mod stacks;
+mod successors;
 
 use std::time::Duration;
 
@@ -130,6 +131,10 @@ fn a_change_of_the_labels_alone_replaces_no_task() {
         });
         world.pass(MINUTE);
         assert_eq!((world.running(id)[0].id, world.standbys().len()), (before, standbys), "{labels}");
+        // None is dropped before another one has a copy.
+        if let Some(order) = world.orders("n2").standbys.pop() {
+            world.reports("n2", TransferReport::new("data", order.epoch, TransferStage::CaughtUp));
+        }
     }
 }
 

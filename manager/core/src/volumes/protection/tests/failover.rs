@@ -129,3 +129,16 @@ fn a_pod_that_a_taint_evicts_takes_its_volume_along() {
     world.finish_moves();
     assert_eq!(world.homes(id), ["n2"]);
 }
+
+#[test]
+fn a_second_failover_keeps_the_loss_of_the_first() {
+    let (mut world, _) = database(AUTO);
+    world = world.with_manager();
+    for (owner, standby) in [("n1", "n2"), ("n2", "n3")] {
+        world.set_state(owner, NodeState::Down);
+        complete(&mut world, standby);
+    }
+    assert_eq!(Vec::from_iter(world.record().failovers.into_iter().map(|one| one.from)), ["n1", "n2"]);
+    world.recover(RecoveryRequest { acknowledge: true, ..RecoveryRequest::default() }).unwrap();
+    assert_eq!(world.record().failovers, []);
+}

@@ -36,7 +36,7 @@ fn a_standby_takes_over_after_a_round_that_began_after_the_seal() {
     assert_eq!(order(&world), (None, true));
     world.has_sealed("n2", &["data"]);
     assert_eq!(
-        (world.homes(id), world.standbys(), world.record().failover),
+        (world.homes(id), world.standbys(), world.record().failovers.pop()),
         (vec!["n2".into()], vec!["n3".into()], None)
     );
     assert_eq!(world.orders("n1").volumes[0].role, VolumeRole::Retire);
