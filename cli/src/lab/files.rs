@@ -19,7 +19,7 @@ use rustix::mount::{
     MountFlags, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, mount, mount_bind,
     mount_bind_recursive, mount_change, move_mount, open_tree, unmount,
 };
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use rustix::thread::{CpuSet, LinkNameSpaceType, move_into_link_name_space, sched_getaffinity, sched_setaffinity};
 
 use super::sys;
 
@@ -60,17 +60,48 @@ fn open_or_create(home: &Path, shared: &[PathBuf]) -> anyhow::Result<File> {
     let lock = File::open(&folder)?;
     lock.lock()?;
     if !fs::metadata(&pin).is_ok_and(|file| fs::metadata(home).is_ok_and(|home| home.dev() != file.dev())) {
-        let made =
-            std::thread::scope(|scope| scope.spawn(|| create(home, shared)).join().expect("the thread does not panic"));
-        let made = made.context("creating the node's file system")?;
+        let made = on_own_thread(|| create(home, shared)).context("creating the node's file system")?;
         // The kernel refuses to mount a mount namespace where the mount could propagate.
         mount_bind(&folder, &folder)?;
         mount_change(&folder, MountPropagationFlags::PRIVATE)?;
         File::create(&pin)?;
-        let copy = open_tree(&made, "", OpenTreeFlags::AT_EMPTY_PATH | CLONE)?;
-        attach(&copy, &pin).context("keeping the node's mount namespace")?;
+        keep(&made, &pin).context("keeping the node's mount namespace")?;
     }
     Ok(File::open(&pin)?)
+}
+
+/// Mounts the namespace, or a copy of it, at `pin`.
+///
+/// The kernel takes a namespace with a lower id than the caller's for a loop. Since Linux 6.18 each processor has its own
+/// batch of ids, so a later namespace may have a lower one. A copy on the right processor has a higher one, and at the
+/// latest one from a new batch.
+fn keep(namespace: &File, pin: &Path) -> anyhow::Result<()> {
+    const BATCH: usize = 4096;
+    let mount = |namespace: &File| attach(&open_tree(namespace, "", OpenTreeFlags::AT_EMPTY_PATH | CLONE)?, pin);
+    let allowed = sched_getaffinity(None)?;
+    let mut processors = (0..=BATCH).flat_map(|_| (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)));
+    let mut mounted = mount(namespace);
+    while mounted == Err(rustix::io::Errno::LOOP)
+        && let Some(processor) = processors.next()
+    {
+        mounted = mount(&on_own_thread(|| copy_on(processor, namespace))?);
+    }
+    Ok(mounted?)
+}
+
+/// Leaves the calling thread in the copy.
+fn copy_on(processor: usize, namespace: &File) -> anyhow::Result<File> {
+    let mut only = CpuSet::new();
+    only.set(processor);
+    sched_setaffinity(None, &only)?;
+    sys::own_root()?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
+    sys::new_mount_namespace()?;
+    Ok(File::open("/proc/thread-self/ns/mnt")?)
+}
+
+fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join().expect("the thread does not panic"))
 }
 
 const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
