@@ -70,7 +70,7 @@ fn a_standby_takes_over_from_a_disk_that_has_turned_read_only() {
     let counter = Counter::start(1);
     let (lab, copied) = (&counter.lab, protect(&counter, "auto"));
     // The container keeps its own mount and writes on, so only the lease can stop it.
-    let (before, folder) = (counter.log(), lab.root("w1").join("volumes/data").display().to_string());
+    let (before, folder) = (counter.log(), lab.daemon_root("w1").join("volumes/data").display().to_string());
     lab.lab(&["exec", "w1", "--", "mount", "--bind", "-o", "ro", &folder, &folder]).unwrap();
     assert!(counter.continues_on("w2", &before) > copied);
     assert_one_writer(&counter);

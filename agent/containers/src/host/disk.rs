@@ -19,6 +19,18 @@ const FULL_INODES: u64 = 100;
 /// `users` returns what is on the disk of a folder; it is called only for one with little room.
 pub fn check(root: &Path, users: impl Fn(&Path) -> Vec<DiskUser>, found: &mut Resources) {
     for dir in [Some(root.to_owned()), volumes_apart(root)].into_iter().flatten() {
+        if is_read_only(&dir) {
+            let seen =
+                format!("the file system of {} is read-only, probably after an error of its disk", dir.display());
+            found.checks.retain(|check| check.name != "storage");
+            found.checks.push(Check::failed(
+                "storage",
+                seen,
+                "read the kernel's log (dmesg), and repair or replace the disk",
+            ));
+            found.is_disk_full = true;
+            return;
+        }
         found.is_disk_full |= is_full(&dir);
         for mut check in storage(&dir) {
             if check.outcome != Outcome::Ok {
@@ -87,6 +99,20 @@ fn add_check_of_volumes(checks: &mut Vec<Check>, mut check: Check) {
     }
 }
 
+/// It writes nothing, since that would wait for a disk that hangs.
+fn is_read_only(dir: &Path) -> bool {
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    rustix::fs::statvfs(dir).is_ok_and(|fs| fs.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY))
+        || dir.metadata().is_ok_and(|found| has_stopped_writing(&mounts, found.dev()))
+}
+
+/// Since Linux 6.15, ext4 shows that by an option of its own, and stays mounted for writing.
+fn has_stopped_writing(mountinfo: &str, device: u64) -> bool {
+    let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+    let mut own = mountinfo.lines().filter(|line| line.split(' ').nth(2) == Some(&device));
+    own.any(|line| line.rsplit(' ').next().is_some_and(|all| all.split(',').any(|option| option == "emergency_ro")))
+}
+
 fn is_full(dir: &Path) -> bool {
     rustix::fs::statvfs(dir).is_ok_and(|fs| {
         let (free, whole) = (fs.f_bavail.saturating_mul(fs.f_frsize), fs.f_blocks.saturating_mul(fs.f_frsize));
@@ -136,6 +162,13 @@ fn judge_files(root: &Path, free: u64, whole: u64) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ext4_after_an_error_is_read_only() {
+        let mounts =
+            "40 1 7:0 / /a rw,relatime - ext4 /dev/loop0 rw,emergency_ro\n41 1 7:1 / /b rw - ext4 /dev/loop1 rw\n";
+        assert_eq!([0, 1].map(|minor| has_stopped_writing(mounts, rustix::fs::makedev(7, minor))), [true, false]);
+    }
 
     #[test]
     fn free_space_is_judged_by_share_and_by_size() {

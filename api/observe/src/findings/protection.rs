@@ -135,6 +135,9 @@ fn failover(overview: &Overview, record: &ClusterVolume, position: usize) -> Fin
     );
     let former = overview.nodes.iter().find(|node| node.name() == from.as_str());
     let cause = match former {
+        Some(node) if node.is_ready() && record.leftovers.iter().any(|left| left.node == node.node.id) => {
+            format!("{from} has those writes, and turns them into a diverged-… snapshot as soon as its disk allows.")
+        }
         Some(node) if node.is_ready() => format!("{from} is back, and keeps those writes in a diverged-… snapshot."),
         Some(_) => format!("When {from} is back, it keeps those writes in a diverged-… snapshot."),
         None => format!("{from} was removed from the cluster; those writes are only on its disk."),
