@@ -233,11 +233,12 @@ impl Run<'_> {
             }
         }
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
-        let settled = index(&self.world);
+        let (settled, lags) = (index(&self.world), convergence::lags(&self.world));
         self.world.is_settled = true;
         self.pass(QUIET)?;
         self.world.is_settled = false;
-        let is_quiet = Some(()).filter(|()| index(&self.world) == settled);
+        let allowed = settled.map(|index| index + convergence::reports_of_lag(&lags, &convergence::lags(&self.world)));
+        let is_quiet = (index(&self.world) <= allowed).then_some(());
         check("a converged cluster writes nothing", is_quiet.context("the log has grown"))?;
         check(convergence::NAME, convergence::check(&self.world))
     }

@@ -1,6 +1,6 @@
 //! After the last fault, managers, nodes, containers and routes all come to what users have asked for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, ensure};
 use skep_backend::Swarm;
@@ -9,6 +9,7 @@ use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::Release;
+use skep_proto::model::standby::Lag;
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
 
@@ -228,4 +229,20 @@ fn manifests(state: &Observed) -> anyhow::Result<()> {
     let made: BTreeSet<_> = made.collect();
     ensure!(made == wanted, "the manifests are {wanted:?}, and their services {made:?}");
     Ok(())
+}
+
+/// By the standby's epoch.
+pub fn lags(world: &World) -> BTreeMap<u64, Lag> {
+    let nodes = world.state.iter().flat_map(|state| state.nodes().values());
+    nodes.flat_map(|node| &node.description.transfers).filter_map(|report| Some((report.epoch, report.lag?))).collect()
+}
+
+/// The writes that lead from one to the other. The copy of a lost volume keeps ageing, and reports each step.
+pub fn reports_of_lag(before: &BTreeMap<u64, Lag>, after: &BTreeMap<u64, Lag>) -> u64 {
+    let changed = before.iter().filter_map(|(epoch, from)| Some((from, after.get(epoch).filter(|to| *to != from)?)));
+    let steps = |(from, to): (&Lag, &Lag)| {
+        let passed = std::iter::successors(Some(from.bound), |bound| Some(Lag::step(*bound)));
+        passed.take_while(|bound| *bound < to.bound).count().max(1) as u64
+    };
+    changed.map(steps).sum()
 }

@@ -39,6 +39,8 @@ pub struct HarmlessUndo {
     /// The specs of which a task has ended or was refused, also through a fault, by the name and version.
     failed: BTreeSet<(String, u64)>,
     has_had_storage: bool,
+    /// A stack that was applied beside nodes of early releases keeps Swarm's life cycle, which replaces unhealthy tasks.
+    has_had_compose_life_cycle: bool,
 }
 
 impl Invariant for HarmlessUndo {
@@ -49,7 +51,7 @@ impl Invariant for HarmlessUndo {
     fn on_deed(&mut self, world: &World, _: &Machine, deed: &Deed) -> anyhow::Result<()> {
         match deed {
             Deed::Started(unit) if is_writer(unit) => _ = self.sound_since.insert(unit.task.id, sys::elapsed()),
-            Deed::StoppedUnhealthy(unit) if is_writer(unit) => {
+            Deed::StoppedUnhealthy(unit) if is_writer(unit) && self.has_had_compose_life_cycle => {
                 let task = world.state.as_ref().and_then(|state| state.task(unit.task.id));
                 let is_wanted = task.is_some_and(|task| task.desired <= TaskState::Running);
                 ensure!(!is_wanted || !world.is_calm(DELAY), "{} is stopped for its health", unit.spec.service_name);
@@ -62,6 +64,7 @@ impl Invariant for HarmlessUndo {
     fn on_state(&mut self, world: &World, before: &Observed, state: &Observed) -> anyhow::Result<()> {
         for task in state.tasks().filter(|task| task.service_name.starts_with(STACK)) {
             self.has_had_storage |= volumes_of(&task.spec).next().is_some();
+            self.has_had_compose_life_cycle |= task.spec.restarts_in_place;
             if has_ended_badly(task) {
                 self.failed.insert((task.service_name.clone(), task.spec_version));
             } else if task.status.state == TaskState::Running {
