@@ -85,6 +85,11 @@ impl TaskSpec {
     pub fn writes_to(&self, source: &MountSource) -> bool {
         self.written().any(|own| own.overlaps(source))
     }
+
+    /// Whether both write to the same storage.
+    pub fn shares_storage(&self, other: &Self) -> bool {
+        self.written().any(|source| other.writes_to(&source))
+    }
 }
 
 impl Container {

@@ -137,8 +137,21 @@ impl NewRelease {
             replaced.retain(|_, one| {
                 has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created)
             });
-            let inherited = super::replaced::all(state, other).into_iter().filter(|(_, one)| !has_served(&one.name));
-            replaced.extend(inherited.map(|(_, one)| (one.key(), one)));
+            let before = Vec::from_iter(super::replaced::all(state, other).into_iter().map(|(_, one)| one));
+            // Nor does one return whose storage has passed to a service that has served: both would write to it.
+            let served = other.release.services.keys().filter(|name| has_served(name));
+            let served = Vec::from_iter(served.filter_map(|name| state.service_named(name)));
+            let has_heir = |old: &ServiceSpec| {
+                served.iter().map(|service| &service.spec).any(|new| {
+                    let name = &new.annotations.name;
+                    let was = before.iter().filter_map(Replaced::service).find(|was| was.annotations.name == *name);
+                    let is_created = other.release.services.get(name) == Some(&Part::Created);
+                    new.task.shares_storage(&old.task)
+                        && was.map_or(is_created, |was| !was.task.shares_storage(&old.task))
+                })
+            };
+            let inherited = before.iter().filter(|one| !has_served(&one.name) && !one.service().is_some_and(has_heir));
+            replaced.extend(inherited.map(|one| (one.key(), one.clone())));
         }
         let replaced = Vec::from_iter(replaced.into_values());
         if release.can_undo || request.wanted.is_rollback {

@@ -70,6 +70,8 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culpr
             None => member.rollout.failed.is_some() && !member.rollout.has_given_up && earlier.contains_key(name),
         };
         let into = match part {
+            // A superseded release has created it, and it is back at that version.
+            Part::Created if has_data && member.is_rolled_back() && !member.keeps_ending() => &mut undo.kept,
             Part::Created if wants_return && may_return(member, part) => &mut undo.removed,
             _ if member.is_rolled_back() || (wants_return && may_return(member, part)) => &mut undo.restored,
             _ if member.service.spec.update.is_some() || was_running.contains(name) => &mut undo.kept,
@@ -153,11 +155,12 @@ fn keep_together(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &Ser
             earlier.contains_key(name) && !undo.restored.contains(name) && state.service_named(name).is_none()
         };
         let cannot_return = |name: &&String| {
-            let (old, present) = (earlier[*name], state.service_named(name));
+            let (Some(old), present) = (earlier.get(*name), state.service_named(name)) else { return false };
             let is_in_the_way = |other: &ServiceSpec| {
-                let was_shared = earlier.get(&other.annotations.name).is_some_and(|before| share_storage(old, before));
-                let is_shared = present.as_ref().is_some_and(|present| share_storage(&present.spec, other));
-                share_entrance(old, other) || (share_storage(old, other) && !was_shared && !is_shared)
+                let was_shared =
+                    earlier.get(&other.annotations.name).is_some_and(|before| old.task.shares_storage(&before.task));
+                let is_shared = present.as_ref().is_some_and(|present| present.spec.task.shares_storage(&other.task));
+                share_entrance(old, other) || (old.task.shares_storage(&other.task) && !was_shared && !is_shared)
             };
             staying.iter().any(|other| is_in_the_way(&other.spec))
                 || (*name != culprit && old.dependencies().iter().any(|one| is_gone(&one.service)))
@@ -188,8 +191,4 @@ fn is_same_program(container: &FoundContainer, stack: &str, spec: &ServiceSpec) 
 fn share_entrance(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let routes = |spec: &ServiceSpec| BTreeSet::from_iter(spec.routes().iter().map(route::Route::address));
     one.ports().any(|port| other.ports().any(|own| own.overlaps(port))) || !routes(one).is_disjoint(&routes(other))
-}
-
-fn share_storage(one: &ServiceSpec, other: &ServiceSpec) -> bool {
-    one.task.written().any(|source| other.task.writes_to(&source))
 }

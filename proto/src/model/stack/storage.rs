@@ -87,8 +87,12 @@ impl StackStorage {
         }
         let place = |at: &MountPoint| (at.service.clone(), at.target.clone());
         let taken = BTreeSet::from_iter(all.values().flat_map(|new| &new.mounts).map(place));
+        // A service may return under another name. Storage that a similar one has had all along replaces nothing.
+        let is_new = |new: &&Storage| self.entries.iter().all(|old| old.key() != new.key() || old.is_replaced);
+        let arrived = Vec::from_iter(all.values().filter(is_new).flat_map(|new| new.mounts.clone()));
+        let is_taken = |at: &MountPoint| taken.contains(&place(at)) || arrived.iter().any(|new| new.is_like(at));
         for mut old in self.entries.drain(..) {
-            old.is_replaced |= old.mounts.iter().any(|at| taken.contains(&place(at)));
+            old.is_replaced |= old.mounts.iter().any(is_taken);
             match all.get_mut(old.key()) {
                 Some(new)
                     if new.kind == old.kind
