@@ -203,15 +203,20 @@ fn steps(state: &View, one: &StoredRelease, replaced: &Before, undo: &Undo) -> V
 }
 
 /// `None` if the service has returned by itself, or if a user has changed or removed it.
-fn restore(state: &View, one: &StoredRelease, mut spec: ServiceSpec, has_completed: bool) -> Option<Step> {
+fn restore(state: &View, one: &StoredRelease, spec: ServiceSpec, has_completed: bool) -> Option<Step> {
     let Some(present) = state.service_named(&spec.annotations.name) else {
         let was_removed = !one.release.services.contains_key(&spec.annotations.name);
         return was_removed.then_some(Step::RestoreService { present: None, spec, has_completed });
     };
+    let spec = as_restored(state, spec, &present)?;
+    let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
+    is_untouched(one, &present).then_some(step)
+}
+
+/// An earlier spec as an undo writes it; `None` if the service has it already.
+pub(super) fn as_restored(state: &View, mut spec: ServiceSpec, present: &Service) -> Option<ServiceSpec> {
     spec.inherit_storage(&present.spec, Rewrite::Rollback);
     // What has failed the release may make the pages of the earlier version fail too.
     spec.update.iter_mut().for_each(|update| update.awaited_pages.clear());
-    let differs = !spec.is_like(&with_network_names(&present.spec, state));
-    let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
-    (differs && is_untouched(one, &present)).then_some(step)
+    (!spec.is_like(&with_network_names(&present.spec, state))).then_some(spec)
 }

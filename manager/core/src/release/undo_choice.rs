@@ -22,7 +22,7 @@ use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{ServiceSpec, Timestamp, route};
 use skep_proto::reference::Reference;
 
-use super::undo::{Before, is_untouched};
+use super::undo::{Before, as_restored, is_untouched};
 use crate::view::View;
 
 pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culprit: &str, now: Timestamp) -> Undo {
@@ -70,8 +70,7 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culpr
             None => member.rollout.failed.is_some() && !member.rollout.has_given_up && earlier.contains_key(name),
         };
         let into = match part {
-            // A superseded release has created it, and it is back at that version.
-            Part::Created if has_data && member.is_rolled_back() && !member.keeps_ending() => &mut undo.kept,
+            _ if has_data && works_as_superseded(state, member, earlier.get(name).copied()) => &mut undo.kept,
             Part::Created if wants_return && may_return(member, part) => &mut undo.removed,
             _ if member.is_rolled_back() || (wants_return && may_return(member, part)) => &mut undo.restored,
             _ if member.service.spec.update.is_some() || was_running.contains(name) => &mut undo.kept,
@@ -102,6 +101,15 @@ fn written(state: &View, one: &StoredRelease, now: Timestamp) -> Vec<(Member, Pa
     let parts = one.release.services.iter().filter(|(_, part)| matches!(part, Part::Created | Part::Changed));
     let members = parts.filter_map(|(name, part)| Some((Member::of(state, name, now)?, *part)));
     members.filter(|(member, _)| is_untouched(one, &member.service)).collect()
+}
+
+/// Whether its own rollback has led to the version of a superseded release, and that works. `earlier` is the spec from
+/// before that release, if the service had one.
+fn works_as_superseded(state: &View, member: &Member, earlier: Option<&ServiceSpec>) -> bool {
+    member.is_rolled_back()
+        && earlier.map_or(!member.keeps_ending(), |earlier| {
+            member.is_ready() && as_restored(state, earlier.clone(), &member.service).is_some()
+        })
 }
 
 /// Whether a service of a stack with data has failed in a way that lets it return.
