@@ -62,7 +62,7 @@ codes! {
         NodeSuperseded(Node): "failed",
     }
     "Checks that nodes and the leader repeat" {
-        /// The check `storage`: little space is free below the daemon's root, or it cannot be read.
+        /// The check `storage`: little space is free below the daemon's root, or it cannot be read or written.
         NodeStorageLow(Node, Cluster): "warning or failed",
         /// The check `inodes`: few are free below the daemon's root.
         NodeInodesLow(Node, Cluster): "warning or failed",
