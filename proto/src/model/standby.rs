@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::NodeId;
+use super::protection::Protection;
 use super::transfer::{TaskImage, TransferPeer};
 
 /// How long a grant lets containers run, from the moment at which it was requested.
@@ -81,6 +82,9 @@ pub struct Lag {
 }
 
 impl Lag {
+    /// The bound is raised this long before the copy reaches it, so that the managers have it in time.
+    pub const AHEAD: Duration = Duration::from_secs(2);
+
     /// The first step above `age`.
     pub fn step(age: Duration) -> Duration {
         Self::steps().find(|step| *step > age).unwrap_or(Duration::MAX)
@@ -89,6 +93,11 @@ impl Lag {
     /// Whether the copy gets older than `limit`, whatever the rounding has added.
     pub fn exceeds(self, limit: Duration) -> bool {
         Self::steps().any(|step| (limit..self.bound).contains(&step))
+    }
+
+    /// Whether the copy is too old to take over by itself, and also older than its interval explains.
+    pub fn is_behind(self, protection: &Protection) -> bool {
+        self.exceeds(protection.max_loss.max(Self::step(protection.interval + Self::AHEAD)))
     }
 
     fn steps() -> impl Iterator<Item = Duration> {

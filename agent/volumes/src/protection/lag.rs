@@ -10,8 +10,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::workers::Report;
 
-/// The bound is raised this long before the copy reaches it, so that the managers have it in time.
-const AHEAD: Duration = Duration::from_secs(2);
 /// A bound that is only one step too high stays this long, so that a copy near a step does not report every round.
 const HOLD: Duration = Duration::from_secs(300);
 const DAY: Duration = Duration::from_hours(24);
@@ -25,7 +23,7 @@ pub async fn report(report: &Report, interval: Duration, mut copies: watch::Rece
             let Some(copy) = copy else { return std::future::pending().await };
             let lag = meter.read(copy, interval, Instant::now());
             report.set_lag(lag);
-            sleep_until(copy + lag.bound.saturating_sub(AHEAD)).await;
+            sleep_until(copy + lag.bound.saturating_sub(Lag::AHEAD)).await;
         };
         tokio::select! {
             biased;
@@ -45,7 +43,7 @@ struct Meter {
 
 impl Meter {
     fn read(&mut self, copy: Instant, interval: Duration, now: Instant) -> Lag {
-        let needed = Lag::step(now.duration_since(copy).max(interval) + AHEAD);
+        let needed = Lag::step(now.duration_since(copy).max(interval) + Lag::AHEAD);
         let is_held = |(bound, at): &(Duration, Instant)| *bound == Lag::step(needed) && now < *at + HOLD;
         let (bound, _) = *self.bound.insert(self.bound.filter(is_held).unwrap_or((needed, now)));
         self.peaks.retain(|(peak, at)| *peak > bound && now < *at + DAY);

@@ -124,12 +124,12 @@ fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Op
 }
 
 fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
-    let (name, limit) = (record.name(), record.protection().max_loss);
+    let (name, protection) = (record.name(), record.protection());
     let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
-    if record.is_busy() || !node.lag(standby)?.exceeds(limit) {
+    if record.is_busy() || !node.lag(standby)?.is_behind(&protection) {
         return None;
     }
-    let limit = format_duration(limit);
+    let limit = format_duration(protection.max_loss);
     Some(Finding {
         outcome: Outcome::Failed,
         problem: format!("The standby of the volume {name} on node {} is more than {limit} behind", node.name()),
@@ -338,14 +338,20 @@ mod tests {
         let mut world = Sample::new(&["m1", "w1"]);
         let mut record = volume("data", &world.nodes[0], &[("skep.standby", "1"), ("skep.backup", "@daily")]);
         record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
-        let mut with_bound = |seconds| {
+        let mut with_bound = |every: &str, seconds| {
+            record.labels.insert("skep.standby.every".into(), every.into());
             let bound = std::time::Duration::from_secs(seconds);
             let lag = Some(Lag { bound, worst: 2 * bound });
             world.nodes[1].description.transfers =
                 vec![TransferReport { lag, ..TransferReport::new("data", 7, TransferStage::CaughtUp) }];
             problems(&world, &record)
         };
-        assert_eq!(with_bound(300), [""; 0]);
-        assert_eq!(with_bound(420), ["Failed: The standby of the volume data on node w1 is more than 5m behind"]);
+        assert_eq!(with_bound("10s", 300), [""; 0]);
+        assert_eq!(with_bound("1h", 5400), [""; 0], "its owner has chosen that interval");
+        assert_eq!(with_bound("1h", 7200).len(), 1);
+        assert_eq!(
+            with_bound("10s", 420),
+            ["Failed: The standby of the volume data on node w1 is more than 5m behind"]
+        );
     }
 }

@@ -107,7 +107,7 @@ pub(super) fn advance(
                 Some(one.with_state(State::Undoing(with(Undo { apply, ..undo.clone() }))))
             } else {
                 let why = format!("{} did not start: run `docker compose up`", listed(&waiting, "and"));
-                one.abort(state, &why).filter(|_| now >= began.after(HAND_BACK_TIMEOUT))
+                if now >= began.after(HAND_BACK_TIMEOUT) { one.abort(state, &why) } else { None }
             }
         }
     };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::protection::Protection;
-use skep_proto::model::standby::{Lag, Standby};
+use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId};
 
@@ -96,15 +96,15 @@ fn choose<'a>(
 ) -> Vec<NodeId> {
     let state = round.state;
     let first = group.records.iter().map(|record| record.name()).min().unwrap_or_default();
-    let Protection { interval, max_loss, .. } = strictest(&group.records);
+    let protection = strictest(&group.records);
     let (mut suitable, mut behind, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for standby in before {
         let Some(node) = state.nodes().get(standby.node) else { continue };
         let report = node.description.transfer(first, standby.epoch);
         let has_copy = report.is_some_and(|report| report.stage == TransferStage::CaughtUp);
         let is_behind = report.is_some_and(|report| match report.stage {
-            TransferStage::Failed => report.lag.is_none_or(|lag| lag.exceeds(interval + FAILING)),
-            _ => report.lag.is_some_and(|lag| lag.exceeds(max_loss.max(Lag::step(interval)))),
+            TransferStage::Failed => report.lag.is_none_or(|lag| lag.exceeds(protection.interval + FAILING)),
+            _ => report.lag.is_some_and(|lag| lag.is_behind(&protection)),
         });
         let is_absent = is_lost(node) && round.has_reached(node.meta.updated_at.after(ABSENCE));
         let into = match is_behind {

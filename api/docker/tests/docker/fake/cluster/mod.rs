@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use rand::SeedableRng;
-use skep_backend::ControlPlane;
 use skep_backend::remote::EngineStreams;
+use skep_backend::{ControlPlane, Documents};
 use skep_core::allocator::Allocator;
 use skep_core::reconcile::{Env, Planner};
 use skep_docker as docker;
@@ -112,8 +113,11 @@ impl World {
         let settled = axum::middleware::map_response(move |response: axum::response::Response| {
             let manager = world.manager();
             async move {
-                while manager.as_ref().is_some_and(|manager| !is_settled(&manager.state())) {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
+                if let Some(manager) = manager {
+                    let mut changes = manager.control().follow().changes;
+                    while !is_settled(&manager.state()) {
+                        changes.next().await;
+                    }
                 }
                 response
             }
