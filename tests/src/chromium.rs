@@ -5,10 +5,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+
+use crate::eventually;
 
 /// Its standard input and output become the descriptors that the browser uses.
 const START: &str = "exec chromium --headless=new --no-sandbox --disable-gpu --disable-dev-shm-usage \
@@ -46,9 +48,20 @@ impl Chromium {
         if !version.is_ok_and(|status| status.success()) {
             return Ok(None);
         }
+        let in_namespace = || {
+            let mut command = Command::new("nsenter");
+            command.arg(format!("--net={}", netns.display()));
+            command
+        };
+        // The IPv6 address of a new link is announced up to two seconds later, after duplicate address detection.
+        eventually("no address is tentative", || {
+            let listed = in_namespace().args(["ip", "-6", "address", "show", "up", "tentative"]).output()?;
+            ensure!(listed.status.success() && listed.stdout.is_empty(), "{listed:?}");
+            Ok(())
+        });
         let profile = tempfile::tempdir()?;
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net={}", netns.display())).arg("sh");
+        let mut command = in_namespace();
+        command.arg("sh");
         command.args(["-c", START, "sh"]).arg(profile.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn()?;
         let input = process.stdin.take().context("the input is a pipe")?;
