@@ -20,6 +20,8 @@ pub enum Protocol {
     Route,
     /// nf_tables and conntrack.
     Netfilter,
+    /// The sockets of a namespace.
+    Sockets,
 }
 
 /// Size of the socket's buffers in bytes, for requests and their replies: a map of 1000 backends takes 28 KiB, and a
@@ -90,6 +92,7 @@ impl NetlinkSocket {
         let protocol = match protocol {
             Protocol::Route => None,
             Protocol::Netfilter => Some(netlink::NETFILTER),
+            Protocol::Sockets => Some(netlink::SOCK_DIAG),
         };
         let fd = socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         bind(&fd, &SocketAddrNetlink::new(0, 0))?;

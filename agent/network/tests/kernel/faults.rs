@@ -14,7 +14,7 @@ use skep_proto::model::{NetworkId, NodeId, TaskId};
 use tokio_util::sync::CancellationToken;
 
 use crate::world::{
-    CLIENT, UdpClient, World, ask_tcp, ask_udp, eventually, reaches, run, serve_tcp, serve_udp, within,
+    CLIENT, UdpClient, World, ask_tcp, ask_udp, eventually, hold_tcp, reaches, run, serve_tcp, serve_udp, within,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -102,6 +102,33 @@ async fn connections_to_a_removed_task_are_deleted() {
     w.view.endpoints.remove(&TaskId(2));
     w.apply().await;
     eventually("the same socket reaching the new task", || client.poll().as_deref() == Some("c 10.0.1.10"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn idle_connections_to_a_task_of_a_dead_node_are_aborted_and_others_stay() {
+    let mut w = World::new(2);
+    let net = w.network(1);
+    let service = w.service(1, net, "10.0.1.200/24", &[]);
+    w.apply().await;
+    let client = w.task(1, 0, None, net, "10.0.1.10/24").await;
+    let dead = w.task(2, 1, Some(service), net, "10.0.1.20/24").await;
+    let alive = w.task(3, 0, None, net, "10.0.1.30/24").await;
+    w.apply().await;
+    let _listeners =
+        [&dead, &alive].map(|task| within(&task.netns, || TcpListener::bind("0.0.0.0:80").unwrap()).join());
+    let [by_name, direct, other] =
+        [200, 20, 30].map(|last| hold_tcp(&client.netns, 40_000 + u16::from(last), [10, 0, 1, last], 80).unwrap());
+    run(&format!(
+        "nsenter --net={} nft 'add table inet dead; add chain inet dead in {{ type filter hook input priority 0; policy drop; }}'",
+        w.nodes[1].netns.display()
+    ));
+    w.view.endpoints.get_mut(&TaskId(2)).unwrap().serving = false;
+    w.apply().await;
+    for connection in [by_name, direct] {
+        eventually("the connection is aborted", || connection.take_error().unwrap().is_some());
+    }
+    assert!(other.take_error().unwrap().is_none() && other.peer_addr().is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

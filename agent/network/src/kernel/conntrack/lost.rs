@@ -1,4 +1,4 @@
-//! Deletes the connections to withdrawn tasks whose node has died.
+//! Ends the connections to withdrawn tasks whose node has died.
 //!
 //! Such a task stays in the view and looks like one that drains, because its node never reports its end. Its
 //! connections would hang, and a UDP client that keeps sending would never reach another task. The node is asked
@@ -13,12 +13,13 @@ use skep_proto::model::view::{NetworkView, Peer};
 use skep_proto::model::{NodeId, TaskId};
 
 use super::cleanup::CleanupRequest;
+use super::reset::Sockets;
 use crate::config::{Underlay, node_addresses};
 use crate::doctor::{EchoRequests, echo};
 use crate::error::{NetworkError, Step};
 use crate::kernel::{Inner, blocking};
 use crate::plan::change::Change;
-use crate::plan::released_addresses;
+use crate::plan::released_addresses::{self, TaskAddresses};
 
 /// Most tasks that drain are gone before the first check. The pause doubles after each one.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -37,6 +38,23 @@ impl Inner {
         if !tasks.is_empty() {
             skep_io::task::spawn(watch(Arc::downgrade(self), tasks));
         }
+    }
+
+    /// Tries all sandboxes, and returns the first error. Addresses that other tasks have taken over are left alone.
+    async fn abort_connections(self: &Arc<Self>, dead: &TaskAddresses) -> Result<(), NetworkError> {
+        let dead = dead.clone().without(&released_addresses::serving(&self.state().view, &[dead]));
+        let (mut result, step) = (Ok(()), "abort connections to dead tasks");
+        for (id, cell) in self.live.all() {
+            let addresses = self.state().records.get(&id).map(|record| dead.on(&record.networks())).unwrap_or_default();
+            if addresses.is_empty() {
+                continue;
+            }
+            let Some(sockets) = cell.lock_owned().await.as_ref().map(|live| Sockets::open(&live.netns)) else {
+                continue;
+            };
+            result = result.and(blocking(move || sockets.and_then(|all| all.abort(&addresses)).step(step)).await);
+        }
+        result
     }
 
     /// Those that answer neither through the tunnel nor, in a second round, through it or outside it.
@@ -100,6 +118,9 @@ async fn watch(inner: Weak<Inner>, mut tasks: Vec<TaskId>) {
         let dead = dead.unwrap_or_default();
         let (lost, alive): (Vec<_>, Vec<_>) = withdrawn.into_iter().partition(|endpoint| dead.contains(&endpoint.node));
         let gone = released_addresses::addresses_of(lost.iter());
+        if let Err(error) = inner.abort_connections(&gone).await {
+            tracing::warn!(error = skep_proto::chain(&error), "connections to dead tasks stay until their next packet");
+        }
         inner.delete_connections_later(CleanupRequest { gone, ..CleanupRequest::default() }, Default::default());
         tasks = alive.iter().map(|endpoint| endpoint.task).collect();
     }

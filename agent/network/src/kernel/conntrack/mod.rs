@@ -9,6 +9,7 @@
 
 pub(super) mod cleanup;
 mod lost;
+mod reset;
 
 use std::collections::BTreeSet;
 use std::io;
