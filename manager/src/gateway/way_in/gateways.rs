@@ -1,13 +1,14 @@
 //! Which gateways are probed, and what follows from their answers. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use skep_core::gateway::orders;
 use skep_core::gateway::way_in::is_unicast;
 use skep_proto::labels::PUBLIC_ADDRESS_LABEL;
+use skep_proto::model::doctor::TUNNEL;
 use skep_proto::model::way_in::Gateways;
-use skep_proto::model::{Node, NodeId, NodeState};
+use skep_proto::model::{Node, NodeId, NodeState, Service};
 
 use crate::store::State;
 
@@ -59,6 +60,41 @@ fn candidate(node: &Node, allows_private: bool) -> Candidate {
     let mut probed = Vec::from_iter(own.into_iter().chain(published.iter().flatten().copied()));
     probed.dedup();
     Candidate { node: node.id, probed, published, is_down: node.state == NodeState::Down }
+}
+
+/// Leaves out of `answering` the gateways whose tunnels reach no task of one of the host's services. If none remains,
+/// the nodes with those tasks take their place: the leader's probes may fail on the same link.
+pub fn for_host(state: &State, host: &str, answering: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+    if !state.nodes().values().any(|node| has_closed_tunnel(node)) {
+        return answering;
+    }
+    let homes = |service: &Service| {
+        let rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
+        let nodes = rows.filter(|(_, row)| row.is_running()).filter_map(|(_, row)| state.nodes().lookup(row.node?));
+        Vec::from_iter(nodes.filter(|node| node.state == NodeState::Ready))
+    };
+    let services = Vec::from_iter(state.routes_of(host).into_iter().map(|(_, service)| homes(service)));
+    let can_serve = |gateway: &Node| {
+        services.iter().all(|homes| homes.is_empty() || homes.iter().any(|home| !is_cut(gateway, home)))
+    };
+    let (able, cut_off): (Vec<_>, Vec<_>) =
+        candidates(state).into_iter().partition(|one| state.nodes().get(one.node).is_some_and(|node| can_serve(node)));
+    let addresses = |one: &Candidate| one.published.clone().unwrap_or_default();
+    let remaining = &answering - &cut_off.iter().flat_map(addresses).collect();
+    let is_home = |one: &&Candidate| services.iter().flatten().any(|home| home.id == one.node);
+    let of_homes = able.iter().filter(is_home).flat_map(addresses).take(MAX_ADDRESSES).collect();
+    let choices = [remaining, if answering.is_empty() { BTreeSet::new() } else { of_homes }];
+    choices.into_iter().find(|choice| !choice.is_empty()).unwrap_or(answering)
+}
+
+pub fn has_closed_tunnel(node: &Node) -> bool {
+    node.description.problems().iter().any(|problem| problem.check == TUNNEL)
+}
+
+fn is_cut(one: &Node, other: &Node) -> bool {
+    [(one, other), (other, one)].into_iter().any(|(from, to)| {
+        from.description.problems().iter().any(|problem| problem.check == TUNNEL && problem.peers.contains(&to.id))
+    })
 }
 
 impl Probes {

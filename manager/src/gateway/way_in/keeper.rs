@@ -117,7 +117,8 @@ impl Keeper {
             let next = HostRecords { unrouted_since: is_unrouted.then_some(now), ..stored };
             return (!self.propose(put(state, path, &next)).await).then(|| now.after(RETRY));
         }
-        let goal = records::goal(&stored, way_in.gateways.addresses, ttl_seconds, now)?;
+        let addresses = gateways::for_host(state, host, way_in.gateways.addresses);
+        let goal = records::goal(&stored, addresses, ttl_seconds, now)?;
         if let Some(pause) =
             self.pauses().get(host).filter(|one| one.goal == goal && one.dns == *dns && now < one.until)
         {
@@ -194,11 +195,13 @@ impl Reconciler for Hosts {
         BTreeSet::from_iter(state.routed_hosts().chain(recorded)).into_iter().map(str::to_owned).collect()
     }
 
-    /// A host that has lost its routes waits for the next sweep.
+    /// A host that has lost its routes, or whose tunnels are open again, waits for the next sweep.
     fn touched(&self, touched: &Touched, state: &State) -> Vec<String> {
         let mut hosts = Vec::new();
         for object in &touched.objects {
-            if object.kind == store::Kind::Cluster {
+            let is_cut_off = object.kind == store::Kind::Node
+                && state.nodes().at(object.handle).is_some_and(|node| gateways::has_closed_tunnel(node));
+            if object.kind == store::Kind::Cluster || is_cut_off {
                 return self.keys(state);
             } else if object.kind == store::Kind::Document
                 && let Some(document) = state.documents().at(object.handle)

@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 use skep_backend::way_in::{Records, Update};
 use skep_core::world::World;
 use skep_proto::labels::PUBLIC_ADDRESS_LABEL;
+use skep_proto::model::doctor::TUNNEL;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
+use skep_proto::model::node::NodeProblem;
 use skep_proto::model::way_in::{HostRecords, Obstacle, RecordSettings};
-use skep_proto::model::{Availability, NodeId, ServiceMode, Timestamp};
+use skep_proto::model::{Availability, NodeId, NodeState, ServiceMode, Timestamp};
 
 use super::gateways::{Candidate, Probes};
 use super::lease::{Claim, Lease};
@@ -81,6 +83,33 @@ fn private_addresses_need_consent_and_drained_nodes_are_left_out() {
     }
     world.update_node(id, |node| node.spec.availability = Availability::Drain);
     assert_eq!(published(&world), None);
+}
+
+#[test]
+fn a_host_loses_the_gateways_that_cannot_reach_its_tasks() {
+    let mut world = World::new().nodes(3).with_manager().upgraded();
+    let shop = world.add_service("shop", ServiceMode::Replicated { replicas: 1 }, |spec| {
+        spec.annotations.labels.insert("skep.route".into(), "shop.example.com".into());
+    });
+    world.settle();
+    let home = world.running(shop)[0].node.unwrap();
+    let state = world.view();
+    let others = state.nodes().values().filter(|node| node.manager.is_none() && node.id != home).map(|node| node.id);
+    let nodes = Vec::from_iter([home].into_iter().chain(others));
+    for (id, last) in nodes.iter().zip(1..) {
+        world.update_node(*id, |node| node.description.data_path = Vec::from_iter(addresses(&[last])));
+    }
+    world.update_node(nodes[1], |node| {
+        let (check, seen, advice) = (TUNNEL.into(), String::new(), String::new());
+        let problem = NodeProblem { check, failed: true, seen, advice, peers: vec![home] };
+        node.description.health.get_or_insert_default().problems.push(problem);
+    });
+    let published = |world: &World, host, last| gateways::for_host(&world.view(), host, addresses(last));
+    assert_eq!(published(&world, "shop.example.com", &[1, 2, 3]), addresses(&[1, 3]));
+    assert_eq!(published(&world, "shop.example.com", &[2]), addresses(&[1]), "the leader is on the cut link");
+    assert_eq!(published(&world, "blog.example.com", &[1, 2, 3]), addresses(&[1, 2, 3]));
+    world.update_node(home, |node| node.state = NodeState::Down);
+    assert_eq!(published(&world, "shop.example.com", &[2, 3]), addresses(&[2, 3]), "no gateway serves it");
 }
 
 #[test]
