@@ -89,16 +89,20 @@ impl Revision {
         let releases = revisions.iter().rev().filter(|revision| !revision.is_for_run);
         let current = releases.clone().next().filter(|last| !last.is_partly_replaced);
         let mut sound = releases.skip(usize::from(current.is_some())).filter(|revision| !revision.failed);
-        // An apply from another checkout may have changed nothing but the paths of the files.
-        let current = current.map(Self::essence);
-        sound.clone().find(|revision| Some(revision.essence()) != current).or_else(|| sound.next())
+        sound.clone().find(|revision| !current.is_some_and(|own| own.repeats(revision))).or_else(|| sound.next())
     }
 
-    /// Its specs, and the services with Compose's life cycle, which the specs do not show.
-    fn essence(&self) -> (BTreeMap<&String, ServiceSpec>, Vec<&String>) {
-        let of_compose = self.wanted.directives.life_cycles.iter().filter(|(_, own)| **own != LifeCycle::Swarm);
-        (canonical_services(&self.wanted), of_compose.map(|(name, _)| name).collect())
+    /// An apply from another checkout may have changed nothing but the paths of the files. One through another manager
+    /// may lack the digests that the first found for local images.
+    fn repeats(&self, earlier: &Self) -> bool {
+        essence(&self.wanted) == essence(&earlier.wanted) || essence(&self.pinned()) == essence(&earlier.pinned())
     }
+}
+
+/// The specs, and the services with Compose's life cycle, which the specs do not show.
+fn essence(wanted: &Wanted) -> (BTreeMap<&String, ServiceSpec>, Vec<&String>) {
+    let of_compose = wanted.directives.life_cycles.iter().filter(|(_, own)| **own != LifeCycle::Swarm);
+    (canonical_services(wanted), of_compose.map(|(name, _)| name).collect())
 }
 
 /// The revisions of a stack.
@@ -378,6 +382,15 @@ mod tests {
             Arc::new(Config { id: ConfigId(0), meta: Meta::default(), spec })
         };
         pack(revision).into_iter().map(config).collect()
+    }
+
+    #[test]
+    fn a_rollback_skips_a_revision_that_differs_only_in_who_found_the_digest() {
+        let pinned = format!("x@sha256:{}", "0".repeat(64));
+        let [first, mut second, mut third] = [(1, 1), (2, 2), (3, 2)].map(|(number, noise)| revision(number, noise));
+        second.wanted.services.values_mut().for_each(|spec| spec.task.containers[0].image.clone_from(&pinned));
+        third.images.insert("demo_web".into(), vec![pinned]);
+        assert_eq!(Revision::previous(&[first, second, third]).map(|found| found.number), Some(1));
     }
 
     #[test]
