@@ -30,6 +30,11 @@ impl StackPlanner for Releases {
         sums
     }
 
+    /// A task that has crashed during the election would count as stable.
+    fn warm_up(&self) -> Duration {
+        Duration::from_secs(3)
+    }
+
     fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan {
         let (actions, next) = match earlier::plan(&**state, stack, now) {
             Some(actions) => (actions, Some(now.after(POLL))),

@@ -88,6 +88,8 @@ struct Survey {
     /// Times of the first and last change of stacks that were not planned since.
     changed: BTreeMap<String, (Timestamp, Timestamp)>,
     not_before: Timestamp,
+    /// The end of [`StackPlanner::warm_up`], once the first survey has run.
+    warm_at: Option<Timestamp>,
 }
 
 impl Reconciler for Stacks {
@@ -117,11 +119,12 @@ impl Reconciler for Stacks {
         let again = match &key {
             Key::Survey(planner) => self.survey(*planner, state, now),
             Key::Stack(planner, stack) => {
-                let (changed, shell) = (&mut self.surveys[*planner].changed, Arc::clone(&self.shell));
+                let (Survey { changed, warm_at, .. }, shell) = (&mut self.surveys[*planner], Arc::clone(&self.shell));
                 let planner = Arc::clone(&shell.parts.planners[*planner]);
                 let quiet = planner.quiet_period();
-                match changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY))) {
-                    Some(at) if at > now && !quiet.is_zero() => vec![(key, at)],
+                let quiet_at = changed.get(stack).map(|(first, last)| last.after(quiet).min(first.after(MAX_DELAY)));
+                match quiet_at.filter(|_| !quiet.is_zero()).max(*warm_at) {
+                    Some(at) if at > now => vec![(key, at)],
                     _ => {
                         changed.remove(stack);
                         let mut turn = Turn { shell, planner, stack: stack.clone() };
@@ -146,6 +149,9 @@ impl Stacks {
         let Ok(fingerprints) = fingerprints.map_err(|defect| tracing::error!(defect, "stacks cannot be listed")) else {
             return Vec::new();
         };
+        let warm_up =
+            if fingerprints.is_empty() { Duration::ZERO } else { self.shell.parts.planners[planner].warm_up() };
+        survey.warm_at.get_or_insert(now.after(warm_up));
         let mut due = Vec::new();
         for (stack, _) in fingerprints.iter().filter(|(stack, found)| survey.fingerprints.get(*stack) != Some(found)) {
             survey.changed.entry(stack.clone()).or_insert((now, now)).1 = now;

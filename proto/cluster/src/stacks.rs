@@ -30,6 +30,11 @@ pub trait StackPlanner: Send + Sync + 'static {
         Duration::ZERO
     }
 
+    /// How long a new leader waits before it plans, because the statuses of tasks are older than its election.
+    fn warm_up(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// The next changes. When one of them succeeds, the stack is planned again.
     fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan;
 
