@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::task::Task;
@@ -28,10 +28,12 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
     // A manager of an earlier release lists no volumes.
     let has_volumes = client.get::<Vec<VolumeCopy>>("/skep/volumes").await.is_ok_and(|all| !all.is_empty());
     loop {
+        // Such a node reports no end of a task, and sends no volume.
+        let is_down = client.get::<Node>(&format!("/nodes/{}", node.id)).await?.status.state == "down";
         let mut volumes = if has_volumes { moves::copies(client).await? } else { Vec::new() };
         volumes.retain(|copy| copy.node == node.description.hostname && copy.state != CopyState::Lost);
         let moving: Vec<&VolumeCopy> = volumes.iter().filter(|copy| copy.moving.is_some()).collect();
-        if !moving.is_empty() {
+        if !moving.is_empty() && !is_down {
             shown.show(&moving);
             tokio::time::sleep(POLL).await;
             continue;
@@ -49,6 +51,7 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
         if staying.len() == left || has_failed {
             return conclude(&name, &staying, &volumes, may_stay);
         }
+        ensure!(!is_down, "{name} is down with {left} tasks: `skep doctor` shows whether anything waits for it");
         if left != last_reported {
             eprintln!("{name}: {left} tasks left");
             last_reported = left;

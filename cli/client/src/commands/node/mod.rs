@@ -179,6 +179,13 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
         Action::Rm { nodes, force } => {
             for node in &nodes {
                 let before = lost_volumes(client).await;
+                // The API refuses a manager, as Docker's does. A demotion that would lose the majority is refused too.
+                if force
+                    && let Ok(found) = get(client, node).await
+                    && (&*found.spec.role, &*found.status.state) == ("manager", "down")
+                {
+                    put(client, &found, &NodeSpec { role: "worker".into(), ..found.spec.clone() }).await?;
+                }
                 let removed = client.call(Method::DELETE, &format!("/nodes/{node}?force={force}"), None).await;
                 if removed.as_ref().is_err_and(|error| error.to_string().contains("is not down")) {
                     advise(&format!(
