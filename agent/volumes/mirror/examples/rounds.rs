@@ -3,14 +3,15 @@
 //!     cargo run --release -p skep-mirror --example rounds -- SOURCE SCRATCH ROUNDS SECONDS FREEZE THAW [STANDBY]
 //!
 //! SCRATCH is a new folder on the file system of SOURCE, and SECONDS pass between two rounds. FREEZE and THAW are shell
-//! commands, and count as part of the pause. Without the folder STANDBY, what is sent is discarded.
+//! commands, and count as part of the pause. Without the folder STANDBY, what is sent is discarded. With
+//! the variable UNTRACED, the rounds are those of a kernel without the tracepoints.
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use skep_mirror::{Primary, Progress, Standby};
+use skep_mirror::{Primary, Progress, Standby, Tracing};
 
 type Outcome = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
@@ -24,7 +25,9 @@ fn main() -> Outcome {
     let ((mut stream, far), progress) = (UnixStream::pair()?, Progress::default());
     let (dir, kept) = standby.first().map_or((Path::new(scratch).join("empty"), 0), |dir| (PathBuf::from(dir), rounds));
     let receiver = std::thread::spawn(move || receive(&dir, kept, far).inspect_err(|error| eprintln!("{error}")));
-    let mut primary = Primary::open(&[source.into()], scratch.as_ref(), &mut stream, &progress)?;
+    let tracing = std::env::var_os("UNTRACED").is_none().then(Tracing::default);
+    let mut primary = Primary::open(&[source.into()], scratch.as_ref(), tracing.as_ref(), &mut stream, &progress)?;
+    primary.untraced().inspect(|why| eprintln!("{why}"));
     for round in 1..=rounds {
         std::thread::sleep(interval);
         let (began, before) = (Instant::now(), progress.bytes());

@@ -30,6 +30,7 @@ mod stored;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trace;
 pub mod tree;
 mod wire;
 mod write;
@@ -42,6 +43,7 @@ pub use replica::Replica;
 pub use source::Source;
 pub use spool::Spool;
 pub use standby::{Generation, Standby};
+pub use trace::{Tracing, Untraced};
 pub use write::has_room;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

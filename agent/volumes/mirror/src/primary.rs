@@ -1,9 +1,10 @@
 //! The sending side of a standby's rounds.
 //!
 //! ```text
-//!                    prepare              capture (no writer runs)    send
-//! with reflinks      update the clones    update the clones           both passes, from the clones
-//! without            send live passes     spool the last passes       the spool
+//!                    prepare                       capture (no writer runs)    send
+//! traced             send live passes, catch up    spool what has changed      the spools, with their digests
+//! with reflinks      update the clones             update the clones           both passes, from the clones
+//! otherwise          send live passes              spool the last passes       the spools
 //! ```
 
 use std::io::{Read, Write};
@@ -11,17 +12,24 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::Root;
 use crate::local::can_clone;
+use crate::source::{Capture, Traced};
 use crate::write::Written;
-use crate::{Error, LocalCopy, Pass, Progress, Source, Spool};
+use crate::{Error, LocalCopy, Pass, Progress, Source, Spool, Tracing, Untraced};
+
+/// A step of catching up that reads fewer bytes than this leaves little for the pause.
+const CAUGHT_UP: u64 = 8 << 20;
+const MAX_STEPS: usize = 5;
 
 /// Each round calls `prepare`, `capture` and `send`. After any error, open both sides again.
 pub struct Primary {
-    sources: Vec<Source>,
-    /// One for each source, which reads it; empty without reflinks.
+    pub(crate) sources: Vec<Source>,
+    /// One for each source, which reads it; empty without reflinks, and if the sources are traced.
     pub(crate) clones: Vec<LocalCopy>,
+    untraced: Option<Untraced>,
     scratch: PathBuf,
-    /// `Some` between `capture` and `send`. It stays empty with reflinks.
-    captured: Option<Spool>,
+    /// The last pass of each source so far. Only a traced one has a capture.
+    spools: Vec<(Spool, Option<Capture>)>,
+    is_captured: bool,
 }
 
 impl Primary {
@@ -32,12 +40,18 @@ impl Primary {
     pub fn open(
         roots: &[PathBuf],
         scratch: &Path,
+        tracing: Option<&Tracing>,
         inventories: &mut impl Read,
         progress: &Progress,
     ) -> Result<Self, Error> {
-        let (dir, mut has_clones) = (Root::create_all(scratch)?, true);
+        let dir = Root::create_all(scratch)?;
+        let (mut subscriptions, untraced) = match tracing.map(|tracing| tracing.subscribe(roots, scratch)) {
+            Some(Ok(subscriptions)) => (subscriptions, None),
+            other => (Vec::new(), other.and_then(Result::err)),
+        };
+        let mut has_clones = subscriptions.is_empty();
         for root in roots {
-            has_clones &= can_clone(&Root::open(root)?, &dir)?;
+            has_clones = has_clones && can_clone(&Root::open(root)?, &dir)?;
         }
         let (mut sources, mut clones) = (Vec::new(), Vec::new());
         for (index, root) in roots.iter().enumerate() {
@@ -48,49 +62,71 @@ impl Primary {
                 clones.push(clone);
                 sources.push(Source::open(&dir.join("_data"), inventories)?);
             } else {
-                sources.push(Source::open(root, inventories)?);
+                let mut source = Source::open(root, inventories)?;
+                source.traced = subscriptions.pop().map(Traced::new);
+                sources.push(source);
             }
         }
-        Ok(Self { sources, clones, scratch: scratch.into(), captured: None })
+        Ok(Self { sources, clones, untraced, scratch: scratch.into(), spools: Vec::new(), is_captured: false })
+    }
+
+    /// Why the rounds cost more than what has changed.
+    pub fn untraced(&self) -> Option<&Untraced> {
+        self.untraced.as_ref()
     }
 
     /// Does all that can be done while the writers run. Call `capture` directly afterwards.
     pub fn prepare(&mut self, out: &mut impl Write, progress: &Progress) -> Result<(), Error> {
-        if self.clones.is_empty() {
-            self.pass(Pass::Live, out, progress)
-        } else {
-            LocalCopy::catch_up(&mut self.clones, progress)
+        if !self.clones.is_empty() {
+            return LocalCopy::catch_up(&mut self.clones, progress);
         }
+        for source in &mut self.sources {
+            let (live, mut spool) = (source.pass(Pass::Live, out, progress)?, Spool::new(&self.scratch));
+            let capture = source.traced.is_some().then(|| Capture::begin(live, &mut spool)).transpose()?;
+            self.spools.push((spool, capture));
+        }
+        let mut before = u64::MAX;
+        for _ in 0..MAX_STEPS {
+            let mut read = 0;
+            for (source, (spool, capture)) in self.sources.iter_mut().zip(&mut self.spools) {
+                read += capture.as_mut().map_or(Ok(0), |capture| capture.catch_up(source, spool, progress))?;
+            }
+            if read < CAUGHT_UP || read > std::mem::replace(&mut before, read) / 4 * 3 {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// No writer may run. It does not use the network.
     pub fn capture(&mut self, progress: &Progress) -> Result<(), Error> {
-        let mut spool = Spool::new(&self.scratch);
-        if self.clones.is_empty() {
-            self.pass(Pass::Last, &mut spool, progress)?;
+        for (source, (spool, capture)) in self.sources.iter_mut().zip(&mut self.spools) {
+            match capture {
+                Some(capture) => capture.stop(source, spool, progress)?,
+                None => drop(source.pass(Pass::Last, spool, progress)?),
+            }
         }
         self.clones.iter_mut().try_for_each(|clone| clone.pass(Pass::Last, progress).map(drop))?;
-        self.captured = Some(spool);
+        self.is_captured = true;
         Ok(())
     }
 
     /// Sends the rest of the round. The writers may run again. Fails unless `capture` has succeeded.
     pub fn send(&mut self, out: &mut impl Write, progress: &Progress) -> Result<(), Error> {
-        let spool = self.captured.take().ok_or(Error::Interrupted)?;
-        if self.clones.is_empty() {
-            return spool.send(out);
+        if !std::mem::take(&mut self.is_captured) {
+            return Err(Error::Interrupted);
+        }
+        for (source, (spool, capture)) in self.sources.iter().zip(self.spools.drain(..)) {
+            spool.send(out)?;
+            capture.map_or(Ok(()), |capture| capture.end(source, out))?;
         }
         // The standby expects both kinds. The second finds nothing written, and adds the digest.
         for kind in [Pass::Live, Pass::Last] {
             for (source, clone) in self.sources.iter_mut().zip(&mut self.clones) {
                 source.written = clone.writer.written.replace(Written::default());
+                source.pass(kind, out, progress)?;
             }
-            self.pass(kind, out, progress)?;
         }
         Ok(())
-    }
-
-    fn pass(&mut self, kind: Pass, out: &mut impl Write, progress: &Progress) -> Result<(), Error> {
-        self.sources.iter_mut().try_for_each(|source| source.pass(kind, out, progress).map(drop))
     }
 }

@@ -83,8 +83,23 @@ impl Table {
     }
 
     /// In byte order.
-    pub fn names(&self) -> impl DoubleEndedIterator<Item = (&SharedPath, InodeId)> {
+    pub fn names(&self) -> impl DoubleEndedIterator<Item = (&SharedPath, InodeId)> + Clone {
         self.names.iter().map(|(path, id)| (path, *id))
+    }
+
+    /// The names in a folder, in byte order. It takes no time for what is below them.
+    pub fn children<'a>(&'a self, folder: &[u8]) -> impl Iterator<Item = (&'a [u8], InodeId)> + use<'a> {
+        let prefix = if folder.is_empty() { Vec::new() } else { [folder, b"/"].concat() };
+        let mut rest = self.names.range::<[u8], _>((Bound::Excluded(&*prefix), Bound::Unbounded));
+        std::iter::from_fn(move || {
+            loop {
+                let (path, id) = rest.next()?;
+                let name = path.strip_prefix(&*prefix)?;
+                let Some(slash) = name.iter().position(|&byte| byte == b'/') else { return Some((name, *id)) };
+                let beyond = [&path[..prefix.len() + slash], &[b'/' + 1]].concat();
+                rest = self.names.range::<[u8], _>((Bound::Included(&*beyond), Bound::Unbounded));
+            }
+        })
     }
 
     pub fn inodes(&self) -> impl Iterator<Item = (InodeId, &Inode)> {

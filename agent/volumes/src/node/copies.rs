@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_backend::Engine;
 use skep_engine::volumes::{Shelf, Volumes};
+use skep_mirror::Tracing;
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupOrder, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
@@ -48,6 +49,7 @@ pub struct NodeCopies {
     /// By the standby's epoch.
     offers: Arc<Mutex<BTreeMap<u64, Weak<Rounds>>>>,
     grants: Arc<StandbyGrants>,
+    tracing: Tracing,
     /// The folder with the commands that are due after backups.
     pub(super) pending_hooks: PathBuf,
     /// Set once those of an earlier daemon have run.
@@ -57,7 +59,7 @@ pub struct NodeCopies {
 impl NodeCopies {
     pub fn new(volumes: NodeVolumes, engine: Arc<dyn Engine>, pending_hooks: PathBuf) -> Self {
         let workers = Workers { peers: volumes.peers.clone() };
-        let (folders, targets, mirrors, standbys, leasing, offers, grants, recovered) = Default::default();
+        let (folders, targets, mirrors, standbys, leasing, offers, grants, tracing, recovered) = Default::default();
         Self {
             volumes,
             workers,
@@ -69,6 +71,7 @@ impl NodeCopies {
             leasing,
             offers,
             grants,
+            tracing,
             pending_hooks,
             recovered,
         }
@@ -154,7 +157,14 @@ impl CopyStore for NodeCopies {
 
     fn offer_rounds(&self, volumes: &[String], standby: StandbyPeer, max_pause: Duration) -> Box<dyn Send> {
         let (runner, volumes) = (self.volumes.runner.clone(), volumes.to_vec());
-        let rounds = Arc::new(Rounds { runner, volumes, standby, max_pause, calls: Calls::default() });
+        let rounds = Arc::new(Rounds {
+            runner,
+            volumes,
+            standby,
+            max_pause,
+            tracing: self.tracing.clone(),
+            calls: Calls::default(),
+        });
         let mut offers = lock(&self.offers);
         offers.retain(|_, other| other.strong_count() > 0);
         offers.insert(standby.epoch, Arc::downgrade(&rounds));

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use skep_containers::capture::{CaptureError, while_frozen};
-use skep_mirror::{Primary, Progress};
+use skep_mirror::{Primary, Progress, Tracing};
 use skep_proto::model::standby::StandbyPeer;
 use skep_runner::Runner;
 use skep_wire::peers::{PullResponse, VolumeLabels};
@@ -26,6 +26,7 @@ pub struct Rounds {
     pub volumes: Vec<String>,
     pub standby: StandbyPeer,
     pub max_pause: Duration,
+    pub tracing: Tracing,
     pub calls: Calls,
 }
 
@@ -47,7 +48,10 @@ impl Rounds {
         let roots = self.volumes.iter().map(content).collect::<Result<Vec<_>, _>>().map_err(|error| refused(&error))?;
         // It has the clones, and is deleted when this call ends, or else at the next start of the daemon.
         let scratch = self.runner.volumes.draft();
-        let mut primary = Primary::open(&roots, &scratch.dir, pipe, progress).map_err(failed)?;
+        let mut primary = Primary::open(&roots, &scratch.dir, Some(&self.tracing), pipe, progress).map_err(failed)?;
+        if let Some(why) = primary.untraced() {
+            tracing::info!(volume.name = self.volumes[0], %why, "rounds find the changes without the kernel's help");
+        }
         let mut earliest = Instant::now();
         loop {
             pipe.read_exact(&mut [0]).map_err(broken)?;

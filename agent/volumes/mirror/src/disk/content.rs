@@ -83,3 +83,20 @@ impl<'a> Chunks<'a> {
         }
     }
 }
+
+/// The ranges for [`Chunks::select`] that cover these bytes of a file of that size.
+pub fn whole_blocks<'a>(bytes: impl IntoIterator<Item = &'a Range<u64>>, size: u64) -> Vec<Range<u64>> {
+    let round = |range: &Range<u64>| {
+        range.start / BLOCK_BYTES * BLOCK_BYTES..range.end.min(size).next_multiple_of(BLOCK_BYTES).min(size)
+    };
+    let mut ranges = Vec::from_iter(bytes.into_iter().map(round).filter(|range| !range.is_empty()));
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, previous| {
+        let touches = next.start <= previous.end;
+        if touches {
+            previous.end = previous.end.max(next.end);
+        }
+        touches
+    });
+    ranges
+}

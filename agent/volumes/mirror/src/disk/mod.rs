@@ -8,8 +8,8 @@ mod scan;
 mod status;
 pub mod sys;
 
-pub use content::{CHUNK, Chunks};
+pub use content::{CHUNK, Chunks, whole_blocks};
 pub use handle::Handle;
 pub use root::{Context, Root, is_replaced};
-pub use scan::{Entry, find_change, scan};
+pub use scan::{Entry, Lister, find_change, scan};
 pub use status::{Stamp, Status};

@@ -12,6 +12,8 @@ use crate::path::{self, SharedPath};
 use crate::table::{MAX_NAMES, Shape, Table};
 use crate::{Error, Pass, Progress};
 
+const MOUNTED: &str = "another file system is mounted there";
+
 #[derive(Debug)]
 pub struct Entry {
     pub path: SharedPath,
@@ -35,12 +37,12 @@ pub fn scan(root: &Root, table: &Table, kind: Pass, progress: &Progress) -> Resu
         let Some((folder, names)) = unless_replaced(list(root, &parent, &mut buffer), kind, root, &parent)? else {
             continue;
         };
-        for name in names {
+        for (name, _) in names {
             progress.check()?;
             let path = table.share(&path::join(&parent, &name));
             let Some((status, shape)) = unless_replaced(inspect(&folder, &name), kind, root, &path)? else { continue };
             if status.is_mount_point(&top) {
-                return Err(unsupported(root, &path, "another file system is mounted there"));
+                return Err(unsupported(root, &path, MOUNTED));
             }
             if entries.len() >= MAX_NAMES {
                 return Err(unsupported(root, b"", "it contains more than 20 million names"));
@@ -74,19 +76,52 @@ pub fn find_change<'a>(root: &Root, entries: &'a [Entry], progress: &Progress) -
     Ok(None)
 }
 
-fn list(root: &Root, path: &[u8], buffer: &mut Vec<u8>) -> io::Result<(OwnedFd, Vec<Vec<u8>>)> {
+/// Looks at single paths of a tree.
+pub struct Lister<'a> {
+    root: &'a Root,
+    top: Status,
+    buffer: Vec<u8>,
+}
+
+/// With the numbers of their inodes, in byte order.
+type Names = Vec<(Vec<u8>, u64)>;
+
+impl<'a> Lister<'a> {
+    pub fn new(root: &'a Root) -> Result<Self, Error> {
+        Ok(Self { root, top: Status::at(root, b"").context("read", root, b"")?, buffer: Vec::with_capacity(64 << 10) })
+    }
+
+    /// `None` if nothing is there.
+    pub fn look_at(&self, path: &SharedPath) -> Result<Option<Entry>, Error> {
+        let (root, (parent, name)) = (self.root, path::split(path));
+        let found = root.open_folder(parent).and_then(|folder| inspect(&folder, name));
+        let Some((status, shape)) = unless_replaced(found, Pass::Live, root, path)? else { return Ok(None) };
+        if !path.is_empty() && status.is_mount_point(&self.top) {
+            return Err(unsupported(root, path, MOUNTED));
+        }
+        entry(root, path.clone(), shape, &status).map(Some)
+    }
+
+    pub fn list(&mut self, folder: &[u8]) -> Result<Names, Error> {
+        let listed = unless_replaced(list(self.root, folder, &mut self.buffer), Pass::Last, self.root, folder)?;
+        Ok(listed.map(|(_, names)| names).unwrap_or_default())
+    }
+}
+
+fn list(root: &Root, path: &[u8], buffer: &mut Vec<u8>) -> io::Result<(OwnedFd, Names)> {
     let folder = root.open_folder(path)?;
     let mut names = Vec::new();
     let mut reader = RawDir::new(&folder, buffer.spare_capacity_mut());
     while let Some(entry) = reader.next() {
-        match entry?.file_name().to_bytes() {
+        let entry = entry?;
+        match entry.file_name().to_bytes() {
             b"." | b".." => {}
-            name => names.push(name.to_vec()),
+            name => names.push((name.to_vec(), entry.ino())),
         }
     }
     // A name that is removed and created again during the scan can be listed twice.
     names.sort_unstable();
-    names.dedup();
+    names.dedup_by(|(next, _), (previous, _)| next == previous);
     Ok((folder, names))
 }
 

@@ -53,7 +53,13 @@ pub fn send(
         }
     };
     let differs = (source.table[id].attributes, source.table[id].size) != (hash, stamp.size);
-    let ranges = source.written.as_ref().and_then(|written| written.ranges(&source.table[id], &stamp));
+    let ranges = match (&source.written, &mut source.traced) {
+        (Some(written), _) => written.ranges(&source.table[id], &stamp),
+        (None, Some(traced)) => {
+            traced.select(kind, &handle, &status, &source.table[id]).context("flush", &source.root, path)?
+        }
+        (None, None) => None,
+    };
     let old_blocks = std::mem::take(&mut source.table[id].blocks);
     let mut delta = Delta { sender, path, size: stamp.size, is_open: inode.is_none() };
     // A file that has blocks in the table could not be cloned before.
@@ -139,10 +145,12 @@ impl Delta<'_, '_, '_> {
         Ok(blocks.into())
     }
 
-    /// Only for a clone. It has a page cache of its own, which begins empty and must not displace that of its source.
+    /// The page cache lacks the ranges of a clone, and those that were written directly. A clone has a cache of its own,
+    /// which must not displace that of its source.
     fn advise(&self, handle: &Handle, offset: u64, length: u64, advice: Advice) -> Result<(), Error> {
         let source = &*self.sender.source;
-        if source.written.is_none() || length == 0 {
+        let applies = source.written.is_some() || (source.traced.is_some() && advice == Advice::WillNeed);
+        if !applies || length == 0 {
             return Ok(());
         }
         fadvise(handle.file(), offset, NonZeroU64::new(length), advice).context("read", &source.root, self.path)
@@ -201,7 +209,7 @@ impl Delta<'_, '_, '_> {
 }
 
 fn take_before<'a>(end: u64, blocks: &mut &'a [Block]) -> &'a [Block] {
-    let (taken, rest) = blocks.split_at(blocks.iter().take_while(|block| block.number < end).count());
+    let (taken, rest) = blocks.split_at(blocks.partition_point(|block| block.number < end));
     *blocks = rest;
     taken
 }

@@ -1,15 +1,20 @@
 //! The sending side. It only reads its folder, and never opens a path that the other node has named.
 
+mod capture;
 mod delta;
 mod output;
 mod pass;
 mod plan;
+mod scope;
 pub(crate) mod settle;
+mod traced;
 
 use std::io::{Read, Write};
 use std::path::Path;
 
+pub use self::capture::Capture;
 pub use self::output::Output;
+pub use self::traced::Traced;
 use crate::disk::{Root, Stamp};
 use crate::hash::{Hasher, Key};
 use crate::table::{InodeId, Table};
@@ -25,6 +30,8 @@ pub struct Source {
     rules: settle::Rules,
     /// If the folder is a local copy: all that has changed since the previous pass. It replaces `rules`.
     pub(crate) written: Option<Written>,
+    /// If the kernel reports the changes of the folder.
+    pub(crate) traced: Option<Traced>,
     is_interrupted: bool,
 }
 
@@ -53,6 +60,7 @@ impl Source {
             rules: settle::Rules::of(&root)?,
             root,
             written: None,
+            traced: None,
             is_interrupted: false,
         })
     }
@@ -63,19 +71,31 @@ impl Source {
     }
 
     pub(crate) fn pass_to(&mut self, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
+        self.attempt(progress, |source| pass::send(source, kind, out, progress))
+    }
+
+    /// After a failure the table no longer describes the copy.
+    fn attempt<T>(
+        &mut self,
+        progress: &Progress,
+        work: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         progress.check()?;
         if std::mem::replace(&mut self.is_interrupted, true) {
             return Err(Error::Interrupted);
         }
-        let summary = pass::send(self, kind, out, progress).map_err(|error| progress.attribute(error))?;
+        let result = work(self).map_err(|error| progress.attribute(error))?;
         self.is_interrupted = false;
-        Ok(summary)
+        Ok(result)
     }
 
     fn is_current(&self, id: InodeId, stamp: &Stamp) -> bool {
         match &self.written {
             Some(written) => written.is_current(&self.table[id], stamp),
-            None => settle::is_current(&self.table[id], stamp),
+            None => {
+                settle::is_current(&self.table[id], stamp)
+                    && !self.traced.as_ref().is_some_and(|traced| traced.has_unread(stamp.identity.number))
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::plan::{Plan, Removal, Target, plan};
 use super::settle::is_current;
-use super::{Output, Source, delta};
+use super::{Output, Source, Traced, delta};
 use crate::digest::{Digest, digest};
 use crate::disk::{CHUNK, Entry, find_change, scan};
 use crate::hash::random;
@@ -29,12 +29,11 @@ struct Parking {
 }
 
 pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
-    let mut entries = scan(&source.root, &source.table, kind, progress)?;
-    entries.retain(|entry| entry.shape != Shape::Foreign);
-    let Plan { mut targets, removals, anchors } = plan(&source.table, &entries);
-
+    source.traced.iter_mut().for_each(Traced::begin_round);
+    let (entries, plan) = scan_all(source, kind, progress)?;
+    let targets = &plan.targets;
     let files = entries.iter().filter(|entry| entry.shape != Shape::Folder).count() as u64;
-    let inodes = (0..).zip(entries.iter().zip(&targets)).filter(|(position, (_, target))| target.first == *position);
+    let inodes = (0..).zip(entries.iter().zip(targets)).filter(|(position, (_, target))| target.first == *position);
     let size = inodes.map(|(_, (entry, _))| entry.allocated).fold(0, u64::saturating_add);
     progress.set_size(size);
     if let Output::Folder { writer, clones: false } = &out {
@@ -48,25 +47,14 @@ pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progres
         let Source { root, table, rules, .. } = &*sender.source;
         let is_stale =
             |entry: &Entry, target: &Target| target.inode.is_none_or(|id| !is_current(&table[id], &entry.stamp));
-        rules.prepare(root, entries.iter().zip(&targets).filter(|(e, target)| is_stale(e, target)).map(|(e, _)| e));
+        rules.prepare(root, entries.iter().zip(targets).filter(|(e, target)| is_stale(e, target)).map(|(e, _)| e));
     }
-
-    let mut buffer = vec![0; CHUNK];
-    let mut parking = sender.remove_names(removals)?;
-    sender.add_names(&entries, &mut targets, anchors, &mut parking, &mut buffer)?;
-    if let Output::Folder { writer, .. } = &mut sender.out {
-        writer.finish_reclones(progress)?;
-    }
-    if sender.source.table.get(&parking.folder).is_some() {
-        sender.remove(&parking.folder)?;
-    }
-    // Folders come last, because every change of their names sets their time.
-    for (entry, target) in entries.iter().zip(&targets).rev().filter(|(entry, _)| entry.shape == Shape::Folder) {
-        progress.check()?;
-        delta::send(&mut sender, entry, target.inode, &mut buffer)?;
-    }
+    let targets = sender.compare(&entries, plan)?;
     let digest = match kind {
-        Pass::Live => None,
+        Pass::Live => {
+            index(sender.source, &entries, &targets);
+            None
+        }
         Pass::Last => sender.conclude(&entries, &targets)?,
     };
     sender.out.push(&Record::End { read: sender.summary.read, digest })?;
@@ -74,7 +62,57 @@ pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progres
     Ok(sender.summary)
 }
 
+pub fn scan_all(source: &Source, kind: Pass, progress: &Progress) -> Result<(Vec<Entry>, Plan), Error> {
+    let mut entries = scan(&source.root, &source.table, kind, progress)?;
+    entries.retain(|entry| entry.shape != Shape::Foreign);
+    let plan = plan(&source.table, source.table.names(), &entries);
+    Ok((entries, plan))
+}
+
+/// Notes for a traced source what its last pass must look at without a record.
+fn index(source: &mut Source, entries: &[Entry], targets: &[Target]) {
+    let Source { table, traced: Some(traced), .. } = source else { return };
+    let mut unsettled = HashSet::new();
+    for (entry, target) in entries.iter().zip(targets) {
+        let copy = targets[target.first as usize].inode.map(|id| &table[id]);
+        if !copy.is_some_and(|copy| is_current(copy, &entry.stamp)) {
+            unsettled.insert(entry.path.clone());
+        }
+        // It could not be opened.
+        if copy.is_none_or(|copy| copy.origin != Some(entry.stamp.identity)) {
+            unsettled.insert(table.share(path::split(&entry.path).0));
+            traced.mark_changed(entry.stamp.identity.number);
+        }
+    }
+    traced.index(entries, unsettled);
+}
+
 impl Sender<'_, '_> {
+    /// Makes the copy equal to these entries. Returns the inode of the copy for each.
+    pub fn compare(&mut self, entries: &[Entry], plan: Plan) -> Result<Vec<Target>, Error> {
+        let (Plan { mut targets, removals, anchors }, mut buffer) = (plan, vec![0; CHUNK]);
+        let mut parking = self.remove_names(removals)?;
+        self.add_names(entries, &mut targets, anchors, &mut parking, &mut buffer)?;
+        if let Output::Folder { writer, .. } = &mut self.out {
+            writer.finish_reclones(self.progress)?;
+        }
+        if self.source.table.get(&parking.folder).is_some() {
+            self.remove(&parking.folder)?;
+        }
+        // Folders come last, because every change of their names sets their time.
+        for (entry, target) in entries.iter().zip(&targets).rev().filter(|(entry, _)| entry.shape == Shape::Folder) {
+            self.progress.check()?;
+            delta::send(self, entry, target.inode, &mut buffer)?;
+        }
+        Ok(targets)
+    }
+
+    pub fn check_unchanged(&self, entries: &[Entry]) -> Result<(), Error> {
+        let root = &self.source.root;
+        let changed = find_change(root, entries, self.progress)?;
+        changed.map_or(Ok(()), |entry| Err(Error::Changed { path: root.shown(&entry.path) }))
+    }
+
     fn remove_names(&mut self, removals: Vec<Removal>) -> Result<Parking, Error> {
         // Random, so that no writer can have taken the name.
         let folder = format!(".skep-renaming-{:032x}", u128::from_le_bytes(random()?));
@@ -137,16 +175,16 @@ impl Sender<'_, '_> {
     fn conclude(&mut self, entries: &[Entry], targets: &[Target]) -> Result<Option<Digest>, Error> {
         // The replica applies the records during this check.
         self.out.flush()?;
-        let Source { root, table, .. } = &*self.source;
-        if let Some(entry) = find_change(root, entries, self.progress)? {
-            return Err(Error::Changed { path: root.shown(&entry.path) });
-        }
+        self.check_unchanged(entries)?;
         if let Output::Folder { .. } = self.out {
             return Ok(None);
         }
         // The names are those of the scan and not of the table, so that the digest also checks the plan.
         let inode = |target: &Target| targets[target.first as usize].inode.expect("the last pass skips no entry");
-        Ok(Some(digest(table, entries.iter().zip(targets).map(|(entry, target)| (&*entry.path, inode(target))))))
+        Ok(Some(digest(
+            &self.source.table,
+            entries.iter().zip(targets).map(|(entry, target)| (&*entry.path, inode(target))),
+        )))
     }
 
     fn make_folder(&mut self, path: &SharedPath) -> Result<InodeId, Error> {

@@ -35,11 +35,16 @@ pub enum Removal {
     Park(SharedPath, InodeId),
 }
 
-/// `entries` are in byte order.
-pub fn plan(table: &Table, entries: &[Entry]) -> Plan {
-    let present = present_inodes(table, entries);
+/// Names of the copy, in byte order.
+pub trait Names<'a>: DoubleEndedIterator<Item = (&'a SharedPath, InodeId)> + Clone {}
+
+impl<'a, T: DoubleEndedIterator<Item = (&'a SharedPath, InodeId)> + Clone> Names<'a> for T {}
+
+/// Turns `names` into `entries`, which are in byte order too. Other names of the copy stay.
+pub fn plan<'a>(table: &Table, names: impl Names<'a>, entries: &[Entry]) -> Plan {
+    let present = present_inodes(names.clone(), entries);
     let firsts = first_names(entries);
-    let chosen = choose(table, entries, &present, &firsts);
+    let chosen = choose(table, names.clone(), entries, &present, &firsts);
     let target = |(&first, &present): (&u32, &Option<InodeId>)| {
         let inode = chosen[first as usize];
         Target { first, inode, is_in_place: inode.is_some() && inode == present }
@@ -59,7 +64,7 @@ pub fn plan(table: &Table, entries: &[Entry]) -> Plan {
     }
 
     let mut staying = staying().rev().peekable();
-    let leaving = table.names().rev().filter(|(path, _)| staying.next_if(|(entry, _)| entry.path == **path).is_none());
+    let leaving = names.rev().filter(|(path, _)| staying.next_if(|(entry, _)| entry.path == **path).is_none());
     let removal = |(path, id): (&SharedPath, InodeId)| match std::mem::take(&mut lacks_name[id.index()]) {
         true => Removal::Park(path.clone(), id),
         false => Removal::Remove(path.clone()),
@@ -69,8 +74,8 @@ pub fn plan(table: &Table, entries: &[Entry]) -> Plan {
 }
 
 /// What the copy has at the path of each entry.
-fn present_inodes(table: &Table, entries: &[Entry]) -> Vec<Option<InodeId>> {
-    let mut names = table.names().peekable();
+fn present_inodes<'a>(names: impl Names<'a>, entries: &[Entry]) -> Vec<Option<InodeId>> {
+    let mut names = names.peekable();
     let present = |entry: &Entry| {
         while names.next_if(|(path, _)| **path < entry.path).is_some() {}
         names.next_if(|(path, _)| **path == entry.path).map(|(_, id)| id)
@@ -89,7 +94,13 @@ fn first_names(entries: &[Entry]) -> Vec<u32> {
 }
 
 /// The inode of the copy for each first name. Each is chosen at most once.
-fn choose(table: &Table, entries: &[Entry], present: &[Option<InodeId>], firsts: &[u32]) -> Vec<Option<InodeId>> {
+fn choose<'a>(
+    table: &Table,
+    names: impl Names<'a>,
+    entries: &[Entry],
+    present: &[Option<InodeId>],
+    firsts: &[u32],
+) -> Vec<Option<InodeId>> {
     let mut chosen = vec![None; entries.len()];
     let mut is_taken = vec![false; table.capacity()];
     let mut offer = |is_taken: &mut [bool], candidate: &dyn Fn(usize, &Entry) -> Option<InodeId>| {
@@ -107,7 +118,9 @@ fn choose(table: &Table, entries: &[Entry], present: &[Option<InodeId>], firsts:
     };
     // The same inode under the same name; then under another name; then another inode under the same name.
     offer(&mut is_taken, &|at, entry| present[at].filter(|&id| table[id].origin == Some(entry.stamp.identity)));
-    let movable = table.inodes().filter(|(id, inode)| !is_taken[id.index()] && inode.shape != Shape::Folder);
+    let movable = names
+        .map(|(_, id)| (id, &table[id]))
+        .filter(|(id, inode)| !is_taken[id.index()] && inode.shape != Shape::Folder);
     let by_origin: HashMap<_, _> = movable.filter_map(|(id, inode)| Some((inode.origin?, id))).collect();
     offer(&mut is_taken, &|_, entry| by_origin.get(&entry.stamp.identity).copied());
     offer(&mut is_taken, &|at, _| present[at]);

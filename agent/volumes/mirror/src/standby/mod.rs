@@ -12,6 +12,7 @@ pub mod stage;
 mod store;
 
 use std::io::{Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 pub use self::generation::Generation;
@@ -71,6 +72,16 @@ impl Standby {
     /// The copy of `name`. It is at a generation only after [`recover`](Self::recover) or a successful `receive`.
     pub fn content(dir: &Path, name: &str) -> PathBuf {
         dir.join(VOLUMES).join(name).join("_data")
+    }
+
+    /// Replaces what an unfinished first copy of `name` has left by an empty folder, as that of a new volume.
+    pub fn make_empty(dir: &Path, name: &str) -> Result<(), Error> {
+        let content = Self::content(dir, name);
+        remove_tree(&content)?;
+        let root = Root::create_all(&content)?;
+        let opened = std::fs::set_permissions(&content, std::fs::Permissions::from_mode(0o755));
+        opened.map_err(|cause| Error::disk("set the mode of", &content, cause))?;
+        root.sync(b"")
     }
 
     /// Writes the inventories in the order of the names. They contain keys, so the stream must be private.

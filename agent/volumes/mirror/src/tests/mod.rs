@@ -10,6 +10,7 @@ mod random;
 mod spool;
 mod standby;
 mod sys;
+mod traced;
 mod untrusted;
 mod walk;
 

@@ -12,15 +12,15 @@ use super::random::{Writer, changes, populated};
 use super::sys::Mapping;
 use super::*;
 use crate::wire::{Record, read_records};
-use crate::{Primary, Standby};
+use crate::{Primary, Standby, Tracing};
 
 /// Sizes up to this are on both sides of the limit for large files.
 const SPAN: u64 = 1 << 20;
 const PAGE: u64 = 4096;
 
-struct Link {
+pub struct Link {
     roots: Vec<PathBuf>,
-    primary: Primary,
+    pub primary: Primary,
     standby: Standby,
     stream: Vec<u8>,
     copies: TempDir,
@@ -28,7 +28,7 @@ struct Link {
 }
 
 #[derive(Debug, Clone)]
-enum Edit {
+pub enum Edit {
     Write,
     WriteDirectly,
     Append,
@@ -41,34 +41,44 @@ enum Edit {
 }
 
 /// A file's index, what happens to it, an offset, a length and a seed.
-type Step = (usize, Edit, u64, u64, u8);
+pub type Step = (usize, Edit, u64, u64, u8);
 
 /// Two files that stay open and mapped.
-struct LargeFiles {
+pub struct LargeFiles {
     paths: [PathBuf; 2],
     mappings: [Mapping; 2],
 }
 
 impl Link {
     fn open(roots: &[PathBuf]) -> Self {
+        Self::with(roots, None)
+    }
+
+    pub fn traced(roots: &[PathBuf]) -> Self {
+        Self::with(roots, Some(&Tracing::default()))
+    }
+
+    fn with(roots: &[PathBuf], tracing: Option<&Tracing>) -> Self {
         let (copies, progress, mut inventories) = (memory_folder(), Progress::default(), Vec::new());
         let names = Vec::from_iter((0..roots.len()).map(|index| format!("v{index}")));
         let standby = Standby::open(copies.path(), &names, &progress).unwrap();
         standby.describe(&mut inventories).unwrap();
         let scratch = tempfile::tempdir_in(roots[0].parent().unwrap()).unwrap();
-        let mut primary = Primary::open(roots, scratch.path(), &mut &*inventories, &progress).unwrap();
+        let mut primary = Primary::open(roots, scratch.path(), tracing, &mut &*inventories, &progress).unwrap();
+        assert!(primary.untraced().is_none(), "{:?}", primary.untraced());
+        primary.sources.iter_mut().for_each(|source| source.rules().min_age = Duration::ZERO);
         primary.clones.iter_mut().for_each(|clone| clone.source.rules().min_age = Duration::ZERO);
         Self { roots: roots.into(), primary, standby, stream: Vec::new(), copies, _scratch: scratch }
     }
 
-    fn prepare(&mut self) -> Result<(), Error> {
+    pub fn prepare(&mut self) -> Result<(), Error> {
         await_tick();
         self.primary.prepare(&mut self.stream, &Progress::default())
     }
 
     /// Checks that the standby gets the moment before `after_thaw`. Returns the bytes that were read to send it.
     #[track_caller]
-    fn finish(&mut self, after_thaw: impl FnOnce()) -> u64 {
+    pub fn finish(&mut self, after_thaw: impl FnOnce()) -> u64 {
         let progress = Progress::default();
         self.primary.capture(&progress).unwrap();
         let expected = Vec::from_iter(self.roots.iter().map(|root| walk::walk(root)));
@@ -93,19 +103,19 @@ impl Link {
     }
 
     #[track_caller]
-    fn round(&mut self) -> u64 {
+    pub fn round(&mut self) -> u64 {
         self.prepare().unwrap();
         self.finish(|| ())
     }
 }
 
 impl LargeFiles {
-    fn new(folders: &Folders) -> Self {
+    pub fn new(folders: &Folders) -> Self {
         let paths = [0, 1].map(|seed| folders.write(seed.to_string(), content(seed, SPAN)));
         Self { mappings: paths.each_ref().map(|path| Mapping::new(edit(path), SPAN as usize)), paths }
     }
 
-    fn apply(&self, steps: &[Step]) {
+    pub fn apply(&self, steps: &[Step]) {
         #[repr(align(4096))]
         struct Page([u8; PAGE as usize]);
 
@@ -141,7 +151,7 @@ impl LargeFiles {
     }
 }
 
-fn steps(count: std::ops::Range<usize>) -> Vec<Step> {
+pub fn steps(count: std::ops::Range<usize>) -> Vec<Step> {
     use FallocateFlags as Flags;
     let bytes = |most: u64| prop_oneof![1 => 1..most, 2 => (1..most / PAGE).prop_map(|pages| pages * PAGE)];
     let (keep, hole) = (Flags::KEEP_SIZE, Flags::KEEP_SIZE | Flags::PUNCH_HOLE);
@@ -164,12 +174,12 @@ fn sample<S: Strategy>(strategy: S) -> S::Value {
     strategy.new_tree(&mut TestRunner::default()).unwrap().current()
 }
 
-fn change_trees_between_all_steps(folders: &Folders) {
+pub fn change_trees_between_all_steps(folders: &Folders, open: fn(&[PathBuf]) -> Link, rounds: usize) {
     let roots = [folders.from.clone(), folders.from.with_file_name("second")];
     fs::create_dir(&roots[1]).unwrap();
-    let (mut link, mut writers) = (Link::open(&roots), roots.each_ref().map(|root| Writer::new(root)));
+    let (mut link, mut writers) = (open(&roots), roots.each_ref().map(|root| Writer::new(root)));
     let mut change = || writers.iter_mut().for_each(|writer| writer.apply_all(&sample(changes(0..8))));
-    for _ in 0..30 {
+    for _ in 0..rounds {
         link.prepare().unwrap();
         change();
         link.finish(&mut change);
@@ -178,13 +188,13 @@ fn change_trees_between_all_steps(folders: &Folders) {
 
 #[test]
 fn a_round_has_the_trees_as_they_were_captured() {
-    change_trees_between_all_steps(&populated());
+    change_trees_between_all_steps(&populated(), Link::open, 30);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn a_round_from_clones_has_the_trees_as_they_were_captured() {
-    change_trees_between_all_steps(&Folders::on(&Disk::new("xfs")));
+    change_trees_between_all_steps(&Folders::on(&Disk::new("xfs")), Link::open, 30);
 }
 
 #[test]

@@ -31,6 +31,11 @@ impl<'a> FrameWriter<'a> {
         Self { out, frame }
     }
 
+    /// Continues a stream that another writer has begun and flushed.
+    pub fn resume(out: &'a mut dyn Write) -> Self {
+        Self { out, frame: vec![0; PREFIX] }
+    }
+
     pub fn push(&mut self, record: &impl Encode) -> Result<(), Error> {
         record.encode(&mut self.frame);
         if self.frame.len() >= FULL { self.send() } else { Ok(()) }

@@ -3,8 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
-use crate::disk::Stamp;
-use crate::hash::BLOCK;
+use crate::disk::{Stamp, whole_blocks};
 use crate::table::{Identity, Inode};
 
 /// Ranges of bytes, by inode of the copy. An inode of which anything has changed has an entry.
@@ -28,18 +27,6 @@ impl Written {
         if inode.origin != Some(stamp.identity) {
             return None;
         }
-        let block = BLOCK as u64;
-        let round = |range: &Range<u64>| range.start / block * block..range.end.next_multiple_of(block).min(stamp.size);
-        let mut ranges = Vec::from_iter(self.0.get(&stamp.identity)?.iter().map(round));
-        ranges.retain(|range| !range.is_empty());
-        ranges.sort_unstable_by_key(|range| range.start);
-        ranges.dedup_by(|next, previous| {
-            let touches = next.start <= previous.end;
-            if touches {
-                previous.end = previous.end.max(next.end);
-            }
-            touches
-        });
-        Some(ranges)
+        Some(whole_blocks(self.0.get(&stamp.identity)?, stamp.size))
     }
 }
