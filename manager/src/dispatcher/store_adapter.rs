@@ -86,6 +86,11 @@ impl ClusterStore for StoreAdapter {
             if !state.supports(Feature::MeasuredLoss) {
                 changed.description.transfers.iter_mut().for_each(|report| report.lag = None);
             }
+            if !state.supports(Feature::Reboots) {
+                for copy in changed.description.transfers.iter_mut().filter_map(|report| report.copy.as_mut()) {
+                    (copy.missing, copy.contact) = (Vec::new(), None);
+                }
+            }
             if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }

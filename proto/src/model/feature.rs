@@ -89,6 +89,8 @@ pub enum Feature {
     JudgedAnswers,
     /// Standbys report the ages of their copies, and a volume remembers several failovers.
     MeasuredLoss,
+    /// A failover restarts its stack, and judges a copy by its data and by the time in which the owner could write.
+    Reboots,
 }
 
 impl Feature {
@@ -122,7 +124,12 @@ impl Feature {
             | Self::Revocations
             | Self::BackupWarnings
             | Self::PathProbes => 16,
-            Self::SharedPorts | Self::Transactions | Self::Phases | Self::JudgedAnswers | Self::MeasuredLoss => 17,
+            Self::SharedPorts
+            | Self::Transactions
+            | Self::Phases
+            | Self::JudgedAnswers
+            | Self::MeasuredLoss
+            | Self::Reboots => 17,
         }
     }
 

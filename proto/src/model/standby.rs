@@ -2,7 +2,7 @@
 //!
 //! The owner's containers run only while it has a lease, which the leader grants, or all standbys together. A standby
 //! takes over only after the leader and that standby have stopped granting, and have each waited [`LEASE_WAIT`]. It
-//! must have a copy that was made under its present [`Standby::epoch`], which proves that the owner knew both of the
+//! must have been offered rounds under its present [`Standby::epoch`], which proves that the owner knew both of the
 //! lease and of this standby.
 
 use std::time::Duration;
@@ -24,6 +24,22 @@ pub struct Standby {
     pub node: NodeId,
     /// New whenever the owner, the volumes or the need for a lease change.
     pub epoch: u64,
+    /// A copy from this epoch on is an earlier moment of the present data; 0 if only one of `epoch` is. This and the
+    /// following field are stored since cluster version 17.
+    pub earliest: u64,
+    /// Its copy was within the allowed loss for as long as a leader had the owner.
+    pub is_current: bool,
+}
+
+impl Standby {
+    pub fn new(node: NodeId, epoch: u64) -> Self {
+        Self { node, epoch, earliest: 0, is_current: false }
+    }
+
+    /// The first epoch whose copy is an earlier moment of the present data; `None` while no copy is.
+    pub fn valid_from(&self) -> Option<u64> {
+        [self.earliest, self.epoch].into_iter().find(|epoch| *epoch > 0)
+    }
 }
 
 /// Volumes of this node that have standbys.
@@ -63,12 +79,25 @@ pub struct StandbyOrder {
 }
 
 /// The complete copy that a standby has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StandbyCopy {
     /// The [`Standby::epoch`] under which it was made.
     pub epoch: u64,
     /// It has everything that was written up to this long ago, by the standby's clock.
     pub age: Duration,
+    /// The volumes that have joined the group since. They would start empty. This and the following field are stored
+    /// since cluster version 17.
+    pub missing: Vec<String>,
+    pub contact: Option<Contact>,
+}
+
+/// What a standby has recorded on its disk about the owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Contact {
+    /// The last [`Standby::epoch`] under which the owner has offered rounds.
+    pub epoch: u64,
+    /// How long after the moment of its copy the standby has granted its last lease.
+    pub granted_for: Duration,
 }
 
 /// How old a standby's copy gets, as the standby measures it. Both are rounded up to a [step](Self::step), since each

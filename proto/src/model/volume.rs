@@ -75,6 +75,19 @@ pub struct ClusterVolume {
     pub inherited: Option<Inherited>,
     /// Set if the record stands for no volume, but for a path of its owner that is backed up with a stack.
     pub folder: Option<StackPath>,
+    /// That of its last failover. Stored since cluster version 17.
+    pub reboot: Option<Reboot>,
+}
+
+/// The restart of the stacks whose data a failover has returned to an earlier moment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reboot {
+    pub stacks: Vec<String>,
+    pub at: Timestamp,
+    /// Of the log, at that time. Later tasks know only the new data.
+    pub index: u64,
+    /// The data has everything that was written up to then.
+    pub copied_at: Timestamp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

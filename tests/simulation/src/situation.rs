@@ -49,6 +49,7 @@ pub enum Situation {
     RestartedInPlace,
     BootedWithoutLeader,
     LastRoundSent,
+    StackRebooted,
     PointSaved,
     PointOfSeveralNodes,
     PointRemoved,

@@ -102,3 +102,35 @@ fn a_protected_stack_returns_on_a_new_cluster() {
         Ok(())
     });
 }
+
+const TWO_NODES: &str = r#"
+name: shop
+x-idle: &idle {image: "busybox:test", command: sleep 9999, stop_signal: SIGKILL, restart: always}
+services:
+  db: {<<: *idle, volumes: ["data:/data"], deploy: {placement: {constraints: [node.role==worker]}}}
+  web: {<<: *idle, depends_on: [db], deploy: {placement: {constraints: [node.role==manager]}}}
+volumes: {data: }
+"#;
+
+#[test]
+#[ignore = "needs root"]
+fn a_node_that_only_the_manager_has_lost_sends_a_last_round_and_the_stack_restarts() {
+    let (lab, checkout) = (Lab::up(1, 2, &[]), tempfile::tempdir().unwrap());
+    load_busybox(&lab);
+    let file = checkout.path().join("compose.yml");
+    fs::write(&file, TWO_NODES).unwrap();
+    lab.skep("m1", &format!("apply --detach -f {}", file.display())).unwrap();
+    sees(&lab, "shop_db", "touch /data/early", "");
+    lab.skep("m1", "stack protect shop --every 4m --max-pause 1m").unwrap();
+    sees(&lab, "shop_db", "touch /data/late", "");
+    sees(&lab, "shop_web", "touch /tmp/old", "");
+    let owner = lab.skep("m1", "volume ls --cluster --format {{.Node}}").unwrap();
+    lab.detect_failures();
+    lab.lab(&["cut", owner.trim(), "m1"]).unwrap();
+    sees(&lab, "shop_web", "ls /tmp", "");
+    sees(&lab, "shop_db", "ls /data; rm -f /data/early", "early late");
+
+    lab.lab(&["heal", owner.trim(), "m1"]).unwrap();
+    eventually("the old copy opens", || lab.skep("m1", "stack restore shop --from diverged --as lost --yes").map(drop));
+    sees(&lab, "lost_db", "ls /data", "early late");
+}

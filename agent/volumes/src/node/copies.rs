@@ -18,6 +18,7 @@ use skep_rpc::peers::transfers_client::TransfersClient;
 use skep_runner::{KeyLocks, Runner};
 use skep_wire::peers::GrantRequest;
 
+use super::contact;
 use super::folders::Folders;
 use super::follow::{self, NodeFollower};
 use super::hooks::run_pending;
@@ -178,6 +179,31 @@ impl CopyStore for NodeCopies {
 
     fn grants(&self) -> &StandbyGrants {
         &self.grants
+    }
+
+    async fn adopt_copies(&self, names: &[String], taken: Vec<String>) -> Result<(), TransferError> {
+        let (group, own) = (names.to_vec(), names[0].clone());
+        let found = self.on_standby(&names[0], move |volumes| follow::find_earlier(volumes, &group, &taken)).await?;
+        let Some(earlier) = found else { return Ok(()) };
+        let lock = self.standbys.lock(earlier.clone()).await;
+        self.on_standby(&names[0], move |volumes| {
+            let _lock = lock;
+            follow::adopt(volumes, &earlier, &own)
+        })
+        .await
+    }
+
+    async fn record_grant(&self, names: &[String]) {
+        if let Ok(dir) = self.volumes.runner.volumes.copy_dir(Shelf::Standbys, &names[0]) {
+            _ = skep_io::task::spawn_blocking(move || contact::record_grant(&dir)).await;
+        }
+    }
+
+    async fn answers(&self, node: TransferPeer) -> bool {
+        let Ok(channel) = self.volumes.peers.channel(node) else { return false };
+        // No standby has the epoch 0.
+        let answer = TransfersClient::new(channel).grant(GrantRequest { epoch: 0 }).await;
+        answer.is_err_and(|status| status.code() == tonic::Code::PermissionDenied)
     }
 
     async fn follow(

@@ -21,11 +21,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
+use super::contact;
 use super::download::{broken, failure, of_status};
 use super::pipe::{Pipe, QUEUE};
 use super::store::{blocking, permanent};
 use crate::TransferError;
 use crate::protection::store::Follower;
+
+const PROMOTED: &str = "promoted-";
 
 /// What is stored with each generation.
 #[derive(Serialize, Deserialize)]
@@ -51,6 +54,12 @@ struct Receiver {
     note: Note,
     /// Held as long as a thread may write to the copies.
     _lock: OwnedRwLockWriteGuard<()>,
+}
+
+impl Note {
+    fn has_any(&self, names: &[String]) -> bool {
+        names.iter().any(|name| self.labels.contains_key(name))
+    }
 }
 
 impl NodeFollower {
@@ -81,6 +90,7 @@ impl NodeFollower {
         let mut this = Self { receiver: None, _cancel: (cancel, call.drop_guard()) };
         let opened = blocking(move || {
             let dir = volumes.use_copy(Shelf::Standbys, &names[0]).map_err(permanent)?;
+            contact::record_offer(&dir, epoch);
             let standby = Standby::open(&dir, &names, &progress).map_err(permanent)?;
             standby.describe(&mut pipe).map_err(|error| failure(&pipe, &error))?;
             Ok(Receiver { standby, pipe, progress, volumes, note, _lock: lock })
@@ -113,12 +123,41 @@ impl Receiver {
     }
 }
 
-/// Finishes or drops an interrupted round, and returns the copy if it has all these volumes. Blocks.
+/// Finishes or drops an interrupted round, and returns the copy if it has any of these volumes. Blocks.
 pub fn recover(volumes: &Volumes, names: &[String]) -> Result<Option<StandbyCopy>, TransferError> {
     let dir = volumes.copy_dir(Shelf::Standbys, &names[0]).map_err(permanent)?;
-    let note = note_of(&dir, Standby::recover)?.filter(|note| names.iter().all(|name| note.labels.contains_key(name)));
-    names.iter().for_each(|name| volumes.show_standby(name, note.as_ref().map(|note| note.at)));
-    Ok(note.map(|note| StandbyCopy { epoch: note.epoch, age: now().since(note.at) }))
+    let note = note_of(&dir, Standby::recover)?.filter(|note| note.has_any(names));
+    for name in names {
+        volumes.show_standby(name, note.as_ref().filter(|note| note.labels.contains_key(name)).map(|note| note.at));
+    }
+    Ok(note.map(|note| StandbyCopy {
+        epoch: note.epoch,
+        age: now().since(note.at),
+        missing: names.iter().filter(|name| !note.labels.contains_key(*name)).cloned().collect(),
+        contact: contact::read(&dir, note.at),
+    }))
+}
+
+/// Copies are kept under the first name of their group. Returns the name under which this node has newer copies of
+/// these volumes than under their own. `taken` are the names of present groups. Blocks.
+pub fn find_earlier(volumes: &Volumes, names: &[String], taken: &[String]) -> Result<Option<String>, TransferError> {
+    let copied_at = |group: &str| {
+        let note = note_of(&volumes.copy_dir(Shelf::Standbys, group).ok()?, Standby::generation).ok()??;
+        note.has_any(names).then_some(note.at)
+    };
+    let all = volumes.copies(Shelf::Standbys).map_err(permanent)?.into_iter().map(|(group, _)| group);
+    let free = all.filter(|group| !taken.contains(group) && !group.starts_with(PROMOTED));
+    let newest = free.filter_map(|group| Some((copied_at(&group)?, group))).max();
+    Ok(newest.filter(|(at, _)| Some(*at) > copied_at(&names[0])).map(|(_, group)| group))
+}
+
+/// Moves the copies of the group `earlier` to `group`, unless they are gone. Blocks.
+pub fn adopt(volumes: &Volumes, earlier: &str, group: &str) -> Result<(), TransferError> {
+    if !volumes.copy_dir(Shelf::Standbys, earlier).map_err(permanent)?.exists() {
+        return Ok(());
+    }
+    volumes.remove_copy(Shelf::Standbys, group).map_err(permanent)?;
+    volumes.rename_copy(Shelf::Standbys, earlier, group).map_err(permanent)
 }
 
 /// Makes the copy of one volume of a group that volume. The first call takes the whole group out of the rounds, whose
@@ -131,9 +170,13 @@ pub fn promote(volumes: &Volumes, group: &str, name: &str, epoch: u64) -> Result
         if !dir.exists() {
             volumes.rename_copy(Shelf::Standbys, group, &promoted_name(epoch)).map_err(permanent)?;
         }
-        let labels = note_of(&dir, Standby::generation)?.and_then(|mut note| note.labels.remove(name));
-        let labels = labels.ok_or_else(|| TransferError::Permanent("the standby has no complete copy".into()))?;
-        volumes.complete_copy(copy, epoch, labels).map_err(permanent)?;
+        let note = note_of(&dir, Standby::generation)?;
+        let mut note = note.ok_or_else(|| TransferError::Permanent("the standby has no complete copy".into()))?;
+        let labels = note.labels.remove(name);
+        if labels.is_none() {
+            Standby::make_empty(&dir, name).map_err(permanent)?;
+        }
+        volumes.complete_copy(copy, epoch, labels.unwrap_or_default()).map_err(permanent)?;
     }
     volumes.show_standby(name, None);
     volumes.replace_with(copy, name, epoch).map_err(permanent)
@@ -141,7 +184,7 @@ pub fn promote(volumes: &Volumes, group: &str, name: &str, epoch: u64) -> Result
 
 /// The name under which the copies of a group wait during their promotion.
 pub fn promoted_name(epoch: u64) -> String {
-    format!("promoted-{epoch}")
+    format!("{PROMOTED}{epoch}")
 }
 
 fn note_of(

@@ -1,6 +1,7 @@
 //! The stores of a real node: its disk, its containers, and its calls to managers and other nodes.
 
 mod backup;
+mod contact;
 pub mod copies;
 mod download;
 mod folders;

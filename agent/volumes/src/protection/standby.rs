@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use skep_proto::model::NodeId;
 use skep_proto::model::standby::{LEASE_WAIT, StandbyOrder};
-use skep_proto::model::transfer::{TransferReport, TransferStage};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use super::{Protector, lag};
@@ -26,6 +26,12 @@ const AFTER_FAILURE: Duration = Duration::from_secs(10);
 /// have had no manager to announce that to.
 const AFTER_BOOT: Duration = Duration::from_secs(120);
 const IMAGE_RETRY: Duration = Duration::from_secs(60);
+/// Between two records of grants on the disk.
+const RECORD_GRANTS: Duration = Duration::from_secs(5);
+/// For the answer of an owner during a failover, and between two such questions.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+/// How long a failover waits for the round of an owner whose containers are frozen.
+const LAST_ROUND: Duration = Duration::from_secs(20);
 
 /// The grants of this node's standbys, by their epochs.
 #[derive(Default)]
@@ -36,6 +42,19 @@ struct Grantor {
     owner: Option<NodeId>,
     /// The owner may run for a lease from then, whatever this node answers afterwards.
     last: Instant,
+    /// A grant is not recorded on the disk yet.
+    has_granted: bool,
+}
+
+/// What a failover knows of the rounds, which continue beside it.
+struct Rounds {
+    report: Report,
+    /// When the latest complete one was requested.
+    copied: watch::Sender<Option<Instant>>,
+    /// Whether the latest one has succeeded.
+    succeed: watch::Sender<bool>,
+    /// Begins the next one now.
+    hurry: Notify,
 }
 
 /// A standby's entry in [`StandbyGrants`].
@@ -49,12 +68,12 @@ impl StandbyGrants {
     pub fn grant(&self, epoch: u64, caller: NodeId) -> bool {
         let mut all = self.lock();
         let grantor = all.get_mut(&epoch).filter(|grantor| grantor.owner == Some(caller));
-        grantor.map(|grantor| grantor.last = Instant::now()).is_some()
+        grantor.map(|grantor| (grantor.last, grantor.has_granted) = (Instant::now(), true)).is_some()
     }
 
     /// An earlier run of the daemon may have granted until now.
     fn register(&self, epoch: u64) -> Registration<'_> {
-        self.lock().insert(epoch, Grantor { owner: None, last: Instant::now() });
+        self.lock().insert(epoch, Grantor::new());
         Registration { grants: self, epoch }
     }
 
@@ -63,11 +82,17 @@ impl StandbyGrants {
     }
 }
 
+impl Grantor {
+    fn new() -> Self {
+        Self { owner: None, last: Instant::now(), has_granted: false }
+    }
+}
+
 impl Registration<'_> {
     /// Returns the time of the last grant.
     fn update(&self, change: impl FnOnce(&mut Grantor)) -> Instant {
         let mut all = self.grants.lock();
-        let grantor = all.entry(self.epoch).or_insert_with(|| Grantor { owner: None, last: Instant::now() });
+        let grantor = all.entry(self.epoch).or_insert_with(Grantor::new);
         change(grantor);
         grantor.last
     }
@@ -83,25 +108,90 @@ impl Protector {
     pub(super) async fn stand_by(self: Arc<Self>, first: StandbyOrder) {
         let grants = self.store.grants().register(first.epoch);
         let report = Report::new(&self.describe, &first.volumes[0], first.epoch);
-        let (copied, copies) = watch::channel(None);
+        let (copied, succeed, hurry) = Default::default();
+        let rounds = Rounds { report, copied, succeed, hurry };
         let copy = async {
+            let groups = |orders: &Arc<VolumeOrders>| {
+                Some(Vec::from_iter(orders.standbys.iter().filter_map(|order| order.volumes.first().cloned())))
+            };
+            if let Err(error) = self.store.adopt_copies(&first.volumes, wait_for(&self.orders, groups).await).await {
+                warn!(volume = first.volumes[0], %error, "a standby cannot use its earlier copies");
+            }
             let mut order = first.clone();
             loop {
-                let work = async {
-                    match order.fence {
-                        Some(epoch) => self.take_over(&order, epoch, &grants).await,
-                        None => self.follow(&order, &grants, &report, &copied).await,
-                    }
-                };
-                let changed = self.next_order(&first, |next| (next.fence, next.owner) != (order.fence, order.owner));
-                order = tokio::select! {
-                    biased;
-                    next = changed => next,
-                    never = work => match never {},
+                order = match order.fence {
+                    Some(epoch) => self.until_changed(&order, self.take_over(&order, epoch, &grants)).await,
+                    None => self.follow_until_fenced(&order, &grants, &rounds).await,
                 };
             }
         };
-        tokio::join!(copy, self.fetch_images(first.clone()), lag::report(&report, first.interval, copies));
+        let lag = lag::report(&rounds.report, first.interval, rounds.copied.subscribe());
+        tokio::join!(copy, self.fetch_images(first.clone()), self.record_grants(&first, &grants), lag);
+    }
+
+    /// Does `work` until a failover begins or ends, or the volumes get another owner. Returns the new order.
+    async fn until_changed(&self, order: &StandbyOrder, work: impl Future<Output = Infallible>) -> StandbyOrder {
+        tokio::select! {
+            biased;
+            next = self.next_order(order, |next| (next.fence, next.owner) != (order.fence, order.owner)) => next,
+            never = work => match never {},
+        }
+    }
+
+    /// The rounds continue into a failover for as long as that can make it lose less.
+    async fn follow_until_fenced(
+        &self,
+        order: &StandbyOrder,
+        grants: &Registration<'_>,
+        rounds: &Rounds,
+    ) -> StandbyOrder {
+        let mut following = std::pin::pin!(self.follow(order, grants, rounds));
+        let next = self.until_changed(order, &mut following).await;
+        let is_fenced = next.fence.is_some() && next.is_leased && !next.is_promoted && next.owner == order.owner;
+        let Some(owner) = next.owner.filter(|_| is_fenced) else { return next };
+        grants.update(|grantor| grantor.owner = None);
+        tokio::select! {
+            biased;
+            later = self.until_changed(&next, following) => later,
+            () = self.await_last_round(owner, rounds) => next.clone(),
+        }
+    }
+
+    /// An owner that only the managers have lost can send all that it has, once its lease has frozen the containers.
+    async fn await_last_round(&self, owner: TransferPeer, rounds: &Rounds) {
+        let (frozen, mut copies, mut succeed) =
+            (Instant::now() + LEASE_WAIT, rounds.copied.subscribe(), rounds.succeed.subscribe());
+        let is_sent = async {
+            sleep_until(frozen).await;
+            rounds.hurry.notify_one();
+            timeout(LAST_ROUND, copies.wait_for(|copy| *copy >= Some(frozen))).await.is_ok()
+        };
+        let falls_silent = async {
+            while timeout(ANSWER_TIME, self.store.answers(owner)).await == Ok(true) {
+                sleep(ANSWER_TIME).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = succeed.wait_for(|succeeds| !succeeds) => {}
+            () = falls_silent => {}
+            is_sent = is_sent => info!(is_sent, "a failover has asked the volume's node for a last round"),
+        }
+    }
+
+    /// After a failure of all nodes, the record shows how long the owner has run without a leader.
+    async fn record_grants(&self, order: &StandbyOrder, grants: &Registration<'_>) {
+        if !order.is_leased {
+            return;
+        }
+        loop {
+            sleep(RECORD_GRANTS).await;
+            let mut has_granted = false;
+            grants.update(|grantor| has_granted = std::mem::take(&mut grantor.has_granted));
+            if has_granted {
+                self.store.record_grant(&order.volumes).await;
+            }
+        }
     }
 
     /// The order for the same standby, once `is_new` holds for it.
@@ -129,13 +219,8 @@ impl Protector {
         }
     }
 
-    async fn follow(
-        &self,
-        order: &StandbyOrder,
-        grants: &Registration<'_>,
-        report: &Report,
-        copied: &watch::Sender<Option<Instant>>,
-    ) -> Infallible {
+    async fn follow(&self, order: &StandbyOrder, grants: &Registration<'_>, rounds: &Rounds) -> Infallible {
+        let Rounds { report, copied, succeed, hurry } = rounds;
         grants.update(|grantor| grantor.owner = order.owner.map(|owner| owner.node));
         // Broken connections and failed rounds since the last good round.
         let (mut succeeded, mut failures) = (Instant::now(), [0u32; 2]);
@@ -153,17 +238,23 @@ impl Protector {
                     (succeeded, failures) = (Instant::now(), [0; 2]);
                     report.stage(TransferStage::CaughtUp);
                     copied.send_replace(Some(requested));
+                    succeed.send_replace(true);
                     let changed = self.next_order(order, |next| next.last_round != last_round);
                     if let Some(epoch) = last_round {
                         let sent = Report::new(&self.describe, &order.volumes[0], epoch);
                         sent.stage(TransferStage::Done);
                         changed.await;
                     } else {
-                        _ = tokio::time::timeout_at(requested + order.interval, changed).await;
+                        tokio::select! {
+                            biased;
+                            _ = timeout_at(requested + order.interval, changed) => {}
+                            () = hurry.notified() => {}
+                        }
                     }
                 }
             };
             let Err::<Infallible, _>(error) = rounds.await;
+            succeed.send_replace(false);
             let (count, first_pause, doublings) = match error {
                 TransferError::Connection(_) => (&mut failures[0], RECONNECT, 4),
                 TransferError::Permanent(_) => (&mut failures[1], AFTER_FAILURE, 6),

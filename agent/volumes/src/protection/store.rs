@@ -35,16 +35,23 @@ pub trait CopyStore: Send + Sync + 'static {
 
     /// What answers such requests of other nodes.
     fn grants(&self) -> &StandbyGrants;
-    /// Connects this node's standby copies to their owner.
+    /// Gives a group the copies that this node has of its volumes from an earlier group. `taken` are the first names of
+    /// all present groups.
+    async fn adopt_copies(&self, volumes: &[String], taken: Vec<String>) -> Result<(), TransferError>;
+    /// Records on the disk that a lease for them was granted just now.
+    async fn record_grant(&self, volumes: &[String]);
+    /// Whether the node's daemon answers at all.
+    async fn answers(&self, node: TransferPeer) -> bool;
+    /// Connects this node's standby copies to their owner, and records that on the disk.
     async fn follow(
         &self,
         volumes: &[String],
         epoch: u64,
         owner: TransferPeer,
     ) -> Result<Box<dyn Follower>, TransferError>;
-    /// The latest complete round, if it has all these volumes.
+    /// The latest complete round, if it has any of these volumes.
     async fn standby_copy(&self, volumes: &[String]) -> Result<Option<StandbyCopy>, TransferError>;
-    /// Turns the standby copies into volumes that are sealed at `epoch`.
+    /// Turns the standby copies into volumes that are sealed at `epoch`. One that has no copy starts empty.
     async fn promote(&self, volumes: &[String], epoch: u64) -> Result<(), TransferError>;
 
     /// Returns a report for each volume, in their order.

@@ -143,9 +143,13 @@ fn failover(overview: &Overview, record: &ClusterVolume, position: usize) -> Fin
         None => format!("{from} was removed from the cluster; those writes are only on its disk."),
     };
     let mut advice = Vec::new();
-    if former.is_some() {
-        advice.push(Advice::command("Find the snapshot", "skep volume snapshot ls"));
-    }
+    advice.extend(former.map(|_| match record.gathered_with() {
+        Some(stack) if position + 1 == record.failovers.len() => Advice::command(
+            "Open them as a copy of the stack",
+            format!("skep stack restore {} --from diverged --as {}", quote(stack), quote(&format!("{stack}-lost"))),
+        ),
+        Some(_) | None => Advice::command("Find the snapshot", "skep volume snapshot ls"),
+    }));
     advice.push(Advice::command("End this finding", format!("skep volume failover {} --acknowledge", quote(name))));
     Finding {
         outcome: Outcome::Warning,

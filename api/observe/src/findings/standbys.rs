@@ -1,9 +1,10 @@
 //! Findings about standby copies, and about failovers and restores that have failed.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use skep_proto::command_line::quote;
-use skep_proto::labels::{BACKUP_LABEL, MAX_LOSS_LABEL, STANDBY_LABEL};
+use skep_proto::labels::{BACKUP_LABEL, MAX_LOSS_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL};
 use skep_proto::model::ClusterVolume;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
@@ -12,6 +13,9 @@ use skep_proto::units::format_duration;
 
 use super::{about_volume, volumes};
 use crate::overview::{NodeOverview, Overview};
+
+/// A copy that is this much older than two intervals is late: a minute for the default.
+const LATE: Duration = Duration::from_secs(40);
 
 /// The volumes of a protected stack share their standbys, so a problem that several have is one finding.
 pub fn find_all(overview: &Overview) -> Vec<Finding> {
@@ -126,21 +130,29 @@ fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Op
 fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
     let (name, protection) = (record.name(), record.protection());
     let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
-    if record.is_busy() || !node.lag(standby)?.is_behind(&protection) {
-        return None;
-    }
-    let limit = format_duration(protection.max_loss);
+    let (lag, late) = (node.lag(standby)?, 2 * protection.interval + LATE);
+    let (outcome, limit, consequence) = match () {
+        () if record.is_busy() => return None,
+        () if lag.is_behind(&protection) => {
+            let text = "It would take over only with your consent. Another node gets a copy too, if one is suitable.";
+            (Outcome::Failed, protection.max_loss, text)
+        }
+        () if lag.exceeds(late) => (Outcome::Warning, late, "A failover would lose that much."),
+        () => return None,
+    };
+    let (owner, limit) = (&record.owner_name, format_duration(limit));
+    let label = if outcome == Outcome::Failed { MAX_LOSS_LABEL } else { STANDBY_INTERVAL_LABEL };
     Some(Finding {
-        outcome: Outcome::Failed,
+        outcome,
         problem: format!("The standby of the volume {name} on node {} is more than {limit} behind", node.name()),
-        cause: format!(
-            "It would take over only with your consent. The data changes faster than the disks or the link from {} can \
-             copy it. Another node gets a copy too, if one is suitable.",
-            record.owner_name
-        ),
+        cause: format!("The data changes faster than the disks or the link from {owner} can copy it. {consequence}"),
         advice: vec![
             Advice::command("See how far it is behind", "skep volume ls --cluster"),
-            Advice::text(&format!("If that loss is acceptable, raise the volume's label {MAX_LOSS_LABEL}")),
+            Advice::text(&format!(
+                "Rounds read only what has changed if {owner} has Linux 6.4 or later, and its volumes on ext4 or XFS"
+            )),
+            Advice::text("Keep caches and temporary files out of the volume, or use a faster link or disk"),
+            Advice::text(&format!("If that loss is acceptable, raise the volume's label {label}")),
         ],
         since: node.node.meta.updated_at,
         ..about_volume(Code::StandbyBehind, name, "standby")
@@ -221,7 +233,7 @@ mod tests {
     fn cluster() -> (Sample, ClusterVolume) {
         let world = Sample::new(&["m1", "w1"]);
         let mut record = volume("data", &world.nodes[0], &[("skep.standby", "1"), ("skep.backup", "@daily")]);
-        record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
+        record.standbys.push(Standby::new(world.nodes[1].id, 7));
         (world, record)
     }
 
@@ -337,16 +349,20 @@ mod tests {
     fn a_copy_that_is_too_old_to_take_over_is_a_finding() {
         let mut world = Sample::new(&["m1", "w1"]);
         let mut record = volume("data", &world.nodes[0], &[("skep.standby", "1"), ("skep.backup", "@daily")]);
-        record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
+        record.standbys.push(Standby::new(world.nodes[1].id, 7));
         let mut with_bound = |every: &str, seconds| {
             record.labels.insert("skep.standby.every".into(), every.into());
-            let bound = std::time::Duration::from_secs(seconds);
+            let bound = Duration::from_secs(seconds);
             let lag = Some(Lag { bound, worst: 2 * bound });
             world.nodes[1].description.transfers =
                 vec![TransferReport { lag, ..TransferReport::new("data", 7, TransferStage::CaughtUp) }];
             problems(&world, &record)
         };
-        assert_eq!(with_bound("10s", 300), [""; 0]);
+        assert_eq!(with_bound("10s", 60), [""; 0]);
+        assert_eq!(
+            with_bound("10s", 300),
+            ["Warning: The standby of the volume data on node w1 is more than 1m behind"]
+        );
         assert_eq!(with_bound("1h", 5400), [""; 0], "its owner has chosen that interval");
         assert_eq!(with_bound("1h", 7200).len(), 1);
         assert_eq!(

@@ -182,7 +182,7 @@ mod tests {
         };
         let mut record = volume("data", &world.nodes[1], &[]);
         assert_eq!(commands(&record), ["", "skep volume ls --cluster", "skep volume use data NODE"]);
-        record.standbys.push(Standby { node: world.nodes[0].id, epoch: 1 });
+        record.standbys.push(Standby::new(world.nodes[0].id, 1));
         record.backups = Some(BackupHistory { last: Some(SavedBackup::default()), ..BackupHistory::default() });
         let restore = "skep volume restore data --node-is-off";
         assert_eq!(commands(&record), ["", "skep volume failover data --node-is-off", restore]);

@@ -99,7 +99,7 @@ mod tests {
         overview.volumes.push(volume("plain", &world.nodes[0], &[]).into());
         assert_eq!(samples(&overview), [""; 0]);
         let mut record = volume("data", &world.nodes[0], &[("skep.standby", "2")]);
-        record.standbys.push(Standby { node: world.nodes[1].id, epoch: 7 });
+        record.standbys.push(Standby::new(world.nodes[1].id, 7));
         let last = Some(SavedBackup { at: world.now, ..SavedBackup::default() });
         record.backups = Some(BackupHistory { last, failure: Some(failure("full")), ..BackupHistory::default() });
         overview.volumes.push(record.into());

@@ -61,6 +61,7 @@ pub fn volume(name: &str, owner: &Node, labels: &[(&str, &str)]) -> ClusterVolum
         failovers: Vec::new(),
         inherited: None,
         folder: None,
+        reboot: None,
     }
 }
 

@@ -213,7 +213,7 @@ impl Run {
 }
 
 /// Adds the parts to the point, still without their backups.
-fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy, target: &str) -> PointRun {
+pub(super) fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy, target: &str) -> PointRun {
     let (stack, (volumes, folders, live)) = (point.wanted.name.clone(), Default::default());
     let mut run = PointRun { stack, target: target.to_owned(), volumes, folders, live };
     for data in Copies::of(state).data(&run.stack, point.wanted.services.values()) {

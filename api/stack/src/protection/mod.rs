@@ -34,6 +34,7 @@ use skep_operations::documents;
 use skep_plan::Wanted;
 use skep_proto::labels::{BACKUP_LABEL, DOCUMENT_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{self, Points, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::{self, Stack, StackChange, policy};
@@ -134,9 +135,21 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
         ));
     }
     check_applied(&services(&*state, stack))?;
-    let (Work::Backup { target, .. } | Work::Remove { target, .. } | Work::Restore(points::Restore { target, .. })) =
-        &mut work;
-    *target = control.protect()?.points().access(&target_of(&*state, stack, target)?, points::REPOSITORY)?.target;
+    match &mut work {
+        Work::Restore(points::Restore { snapshots: Some(snapshots), target, .. }) => {
+            if state.nodes().iter().any(|node| node.manager.is_some() && !node.supports(Feature::Reboots)) {
+                return Err(failed("a manager runs a release that restores no stack from snapshots: upgrade it first"));
+            }
+            if snapshots.stack == stack {
+                return Err(StackError::Invalid("snapshots are restored only as a copy of their stack".into()));
+            }
+            target.clear();
+        }
+        Work::Backup { target, .. } | Work::Remove { target, .. } | Work::Restore(points::Restore { target, .. }) => {
+            *target =
+                control.protect()?.points().access(&target_of(&*state, stack, target)?, points::REPOSITORY)?.target;
+        }
+    }
     let begun = change(control, stack, |points| {
         if points.running().is_some() {
             let command = if points.is_restoring() { "restore" } else { "backup" };

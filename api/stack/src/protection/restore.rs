@@ -16,7 +16,8 @@ use skep_proto::model::container::Driver;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::recovery::Origin;
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::stack::points::{Job, REPOSITORY, Restore, Stage};
+use skep_proto::model::stack::points::{Job, REPOSITORY, Restore, Snapshots, Stage};
+use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{Annotations, ClusterVolume, ConfigSpec, FileKind, NodeState, SecretSpec, Service};
@@ -24,7 +25,7 @@ use tokio::time::sleep;
 
 use super::keeper::{Run, is_temporary};
 use super::point::{Part, Point};
-use super::{copy, failed, guards, placement, services};
+use super::{backup, copy, failed, guards, placement, services};
 use crate::observe;
 use crate::release;
 use crate::{Request, StackError};
@@ -84,6 +85,9 @@ impl Run {
     }
 
     async fn read_point(&self, restore: &Restore, stage: Stage) -> Result<Point, StackError> {
+        if let Some(snapshots) = &restore.snapshots {
+            return self.point_of(snapshots, &restore.point).await;
+        }
         loop {
             let work = self.work()?;
             match work.repositories().read(&work.access(&restore.target, REPOSITORY)?, &restore.point).await {
@@ -94,6 +98,21 @@ impl Run {
             }
             sleep(RETRY).await;
         }
+    }
+
+    async fn point_of(&self, snapshots: &Snapshots, name: &str) -> Result<Point, StackError> {
+        let (state, work) = (self.control.current_state().await?, self.work()?);
+        let mut point = Point::of(&*state, &snapshots.stack, |name| work.secret(name))?;
+        backup::plan(&mut point, &*state, &Policy::default(), "");
+        let others = point.parts.extract_if(.., |part| !snapshots.volumes.contains(&part.record));
+        point.omitted.extend(others.map(|part| part.name));
+        for part in &mut point.parts {
+            (part.backup, part.node) = (name.to_owned(), snapshots.node.clone());
+        }
+        if point.parts.is_empty() {
+            return Err(failed(format!("no service of {} mounts a volume with the snapshot {name}", snapshots.stack)));
+        }
+        Ok(point)
     }
 
     /// Those that exist belong to others too, and stay as they are. Returns notes.

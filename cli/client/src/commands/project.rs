@@ -8,7 +8,7 @@ use skep_manifest::compose::service_name;
 use super::apply::InputFlags;
 use crate::client::{Client, encode, is_not_found};
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct StackName {
     /// The stack [default: that of the Compose file in the current directory]
     stack: Option<String>,

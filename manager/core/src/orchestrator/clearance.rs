@@ -23,7 +23,7 @@ use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
 use skep_proto::model::stack::Stack;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskSpec, TaskState, Timestamp};
 
-use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, phases, takes_tasks, update};
+use super::{Creation, Input, MustMove, Start, dependency, desire, must_move, phases, reboot, takes_tasks, update};
 use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, State, TaskRow};
@@ -144,6 +144,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
             }
         },
         Some(run) if run.task.is_some() => watch_step(input, run, env.now, &mut plan),
+        Some(_) if reboot::delays_steps(state, service, env.now, &mut plan) => {}
         Some(run) if !has_others => plan.groups.extend(start_step(input, run, env)),
         Some(_) => {}
         None => {
@@ -225,6 +226,9 @@ fn watch_step(input: &Input<'_>, run: PreDeployRun, now: Timestamp, plan: &mut P
                 return plan.recheck(until);
             }
             format!("because the node of the pre-deploy task {task} is lost")
+        }
+        Some(row) if reboot::is_retried(state, service, row, now) => {
+            return plan.groups.push(Group::of(Change::update(&with_run(service, PreDeployRun { task: None, ..run }))));
         }
         Some(_) | None => format!("due to failure of the pre-deploy task {task}"),
     };

@@ -41,6 +41,12 @@ pub(super) fn delays_restart(state: &State, service: &Service, now: Timestamp) -
     })
 }
 
+/// The services whose completion it waits for.
+pub(super) fn awaited_one_offs<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Service> {
+    let all = unmet(state, service).filter(|(dependency, _)| dependency.condition == Condition::CompletedSuccessfully);
+    all.filter_map(|(_, other)| other)
+}
+
 /// The name of a service whose condition is not met, and will not be without a change.
 pub(super) fn failed(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let mut all = unmet(state, service);
@@ -78,7 +84,7 @@ fn is_paused(service: &Service) -> bool {
     matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused))
 }
 
-fn has_failed(state: &State, service: &Service, now: Timestamp) -> bool {
+pub(super) fn has_failed(state: &State, service: &Service, now: Timestamp) -> bool {
     if is_paused(service) && service.clearance.is_some_and(|own| !own.is_cleared) {
         return true;
     }

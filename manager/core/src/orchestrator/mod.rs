@@ -15,6 +15,7 @@ mod members;
 mod paced;
 pub mod phases;
 pub mod rebalance;
+mod reboot;
 mod replicated;
 pub mod restart;
 pub mod revision;
@@ -70,6 +71,10 @@ impl Planner for Orchestrator {
         }
         let volumes = touched.objects.iter().filter(|o| o.kind == Kind::ClusterVolume);
         let records = volumes.filter_map(|o| state.volumes().at(o.handle)).filter(|record| record.epoch > 0);
+        for record in records.clone().filter(|record| record.reboot.is_some()) {
+            let rebooting = state.services().iter().filter(|(_, one)| reboot::concerns(record, one, state.now()));
+            keys.extend(rebooting.map(|(reference, _)| reference.handle()));
+        }
         let users =
             records.flat_map(|record| state.nodes().reference(record.owner)).flat_map(|n| state.rows_on_node(n));
         keys.extend(users.filter_map(|(_, row)| Some(row.service?.handle())));
@@ -143,6 +148,10 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         let groups = rows.filter_map(|(handle, row)| remove(handle, row)).map(Group::of).collect();
         return Plan { groups, recheck_at: None };
     }
+    let groups = reboot::plan(&input, env);
+    if !groups.is_empty() {
+        return Plan { groups, recheck_at: None };
+    }
     let is_held = clearance::is_held(state, service);
     let mut plan = clearance::plan(&input, is_held, env);
     if !plan.groups.is_empty() {
@@ -157,7 +166,9 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         None if service.clearance.is_some_and(|own| own.pre_deploy.is_some()) => return plan,
         None => {}
     }
-    input.waits = (is_held && !input.is_previous) || input.delays_restart(env.now, &mut plan);
+    input.waits = (is_held && !input.is_previous)
+        || input.delays_restart(env.now, &mut plan)
+        || reboot::delays_tasks(state, service, env.now, &mut plan);
     input.recreates = update::awaits_old_tasks(&input);
     input.stalled_at = revision::stalled_at(&input);
     let of_tasks = match service.spec.mode {

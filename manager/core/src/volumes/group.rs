@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::{MovePhase, TaskImage, VolumeMove};
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
@@ -45,7 +46,10 @@ impl User<'_> {
 
     fn is_unwanted_on(&self, state: &State, node: &Node) -> bool {
         let is_refused = match node.spec.availability {
-            Availability::Active => false,
+            // As after a failover. Data that has filled its own node would only fill the next one.
+            Availability::Active => {
+                is_full(node) && self.waits_for_node(state) && self.comes_from_elsewhere(state, node)
+            }
             // `kubectl drain` pauses a node and stops its tasks one by one.
             Availability::Pause => self.waits_for_node(state),
             Availability::Drain => true,
@@ -62,6 +66,14 @@ impl User<'_> {
         let home = storage.home.filter(|home| *home != owner)?;
         let is_elsewhere = |name: String| matches!(&state.volumes_named(&name)[..], [only] if only.owner != owner);
         (!storage.allows(owner) || self.volumes().any(is_elsewhere)).then_some(home)
+    }
+
+    /// Whether the last task of the slot that had a node had another one.
+    fn comes_from_elsewhere(&self, state: &State, node: &Node) -> bool {
+        let service = state.services().reference(self.service.id);
+        let rows = service.into_iter().flat_map(|service| state.rows_in_slot(service, self.slot));
+        let last = rows.filter(|(_, row)| row.node.is_some()).max_by_key(|(_, row)| row.created_index);
+        last.is_some_and(|(_, row)| row.node != state.nodes().reference(node.id))
     }
 
     /// Whether the slot has a task, but none on a node.
@@ -259,13 +271,28 @@ impl<'a> VolumeGroup<'a> {
     }
 }
 
-/// Makes `to` the owner, with new data. The standbys get new epochs from their planner.
-pub(super) fn hand_over(state: &State, record: &mut ClusterVolume, to: NodeId, epoch: u64) {
+/// What the new owner of a volume has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Data {
+    /// That of the former owner, or a recent copy of it. The copies of standbys are still earlier moments of it.
+    Continued,
+    Replaced,
+}
+
+/// Makes `to` the owner. The standbys get new epochs from their planner.
+pub(super) fn hand_over(state: &State, record: &mut ClusterVolume, to: NodeId, epoch: u64, data: Data) {
     record.path = ClusterVolume::path(record.name(), to);
     record.owner_name = state.nodes().get(to).map(|node| node.description.hostname.clone()).unwrap_or_default();
     (record.owner, record.epoch, record.may_be_empty) = (to, epoch, record.folder.is_some());
     record.standbys.retain(|standby| standby.node != to);
-    record.standbys.iter_mut().for_each(|standby| standby.epoch = 0);
+    for standby in &mut record.standbys {
+        let earliest = if data == Data::Continued { standby.earliest } else { 0 };
+        *standby = Standby { earliest, ..Standby::new(standby.node, 0) };
+    }
+}
+
+fn is_full(node: &Node) -> bool {
+    node.description.health.as_ref().is_some_and(|health| health.disk_full)
 }
 
 pub(super) fn is_lost(node: &Node) -> bool {

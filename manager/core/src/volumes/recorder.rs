@@ -119,6 +119,7 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         failovers: Vec::new(),
         inherited: None,
         folder: None,
+        reboot: None,
     }
 }
 

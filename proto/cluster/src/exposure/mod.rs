@@ -16,7 +16,7 @@ use skep_proto::model::node::NodeState;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
-use skep_proto::model::standby::Lag;
+use skep_proto::model::standby::{LEASE, Lag};
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::{ClusterVolume, Node, ServiceSpec, Timestamp, sent_files};
 use skep_proto::units::format_duration;
@@ -277,10 +277,14 @@ impl Exposed {
             IfNodeDies::NoLoss => "nothing".into(),
             IfNodeDies::Standby { node, every, is_automatic, lag } => {
                 let loss = match *lag {
-                    Some(Lag { bound, worst }) if worst > bound => {
-                        format!("up to {} ({} in the last day)", format_duration(bound), format_duration(worst))
+                    Some(Lag { bound, worst }) => {
+                        // Such a node writes until its lease ends, and sends no round.
+                        let cut_off = is_automatic.then(|| format!("{} if cut off", format_duration(bound + LEASE)));
+                        let worst = (worst > bound).then(|| format!("{} in the last day", format_duration(worst)));
+                        let remarks = Vec::from_iter(cut_off.into_iter().chain(worst)).join(", ");
+                        let remarks = if remarks.is_empty() { remarks } else { format!(" ({remarks})") };
+                        format!("up to {}{remarks}", format_duration(bound))
                     }
-                    Some(Lag { bound, .. }) => format!("up to {}", format_duration(bound)),
                     None => format!("about {}", format_duration(*every)),
                 };
                 format!("{loss}; {node} takes over{}", if *is_automatic { "" } else { " on your command" })

@@ -190,8 +190,9 @@ codes! {
         StandbyMissing(Volume): "failed",
         /// Copying to a standby fails.
         StandbyNotUpdated(Volume): "failed",
-        /// A standby's copy is older than `skep.failover.max-loss`, so it would not take over by itself.
-        StandbyBehind(Volume): "failed",
+        /// A standby's copy is much older than its interval. Beyond `skep.failover.max-loss` it would not take over by
+        /// itself.
+        StandbyBehind(Volume): "failed; warning within that limit",
         /// A standby's node is down or silent. The node has a finding of its own.
         StandbyDown(Volume): "warning",
         /// A volume has a standby, but no backup. A standby also copies `DROP TABLE`.

@@ -84,6 +84,18 @@ pub struct Restore {
     pub paths: BTreeSet<String>,
     /// The operator has made sure that lost nodes with the stack's data do not run.
     pub node_is_off: bool,
+    /// Set if `point` is the name of snapshots. Stored since cluster version 17.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshots: Option<Snapshots>,
+}
+
+/// Snapshots of one moment. With the present services of their stack they are a recovery point for a copy of it.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Snapshots {
+    pub stack: String,
+    /// Host name.
+    pub node: String,
+    pub volumes: BTreeSet<String>,
 }
 
 /// A new leader repeats the stage that a job is in.

@@ -7,7 +7,7 @@ use skep_proto::model::backup::{
 use skep_proto::model::protection::{Capture, Hooks};
 use skep_proto::model::recovery::{LastRound, Origin, Recovery, RestoreOrder};
 use skep_proto::model::repository::{Bucket, Confidential, RepositoryKey, Retention};
-use skep_proto::model::standby::{Lag, PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
+use skep_proto::model::standby::{Contact, Lag, PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
 use skep_proto::model::transfer::VolumeOrders;
 
 use super::DecodeError;
@@ -34,12 +34,13 @@ record!(BackupOrder { sequence, volumes, verification, hooks, capture, moment })
 record!(OrderedBackup { name, repository, keep, lineage, labels, folder, is_live });
 record!(ServedFolder { target, path, clients });
 record!(FolderClient { node, repository });
-record!(Standby { node, epoch });
+record!(Standby { node, epoch, earliest, is_current });
 record!(PrimaryOrder { volumes, standbys, is_leased, max_pause });
 record!(StandbyPeer { peer, epoch });
 record!(StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round });
 record!(Lag { bound, worst });
-record!(StandbyCopy { epoch, age });
+record!(StandbyCopy { epoch, age, missing, contact });
+record!(Contact { epoch, granted_for });
 record!(Recovery {
     group,
     origin,

@@ -332,12 +332,13 @@ structs! {
     OrderedBackup { name, repository, keep, lineage, labels, folder, is_live }
     ServedFolder { target, path, clients }
     FolderClient { node, repository }
-    Standby { node, epoch }
+    Standby { node, epoch, earliest, is_current }
     PrimaryOrder { volumes, standbys, is_leased, max_pause }
     StandbyPeer { peer, epoch }
     StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round }
     LostSpan { from, to }
-    StandbyCopy { epoch, age }
+    StandbyCopy { epoch, age, missing, contact }
+    Contact { epoch, granted_for }
     Lag { bound, worst }
     Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off, last_round, held_for, lost }
     Origin { volume, target, name }

@@ -4,7 +4,9 @@ use skep_proto::model::transfer::{
     AssignedVolume, Leftover, MoveFailure, MovePhase, TaskImage, TransferPeer, TransferReport, TransferStage,
     VolumeMove, VolumeRole,
 };
-use skep_proto::model::volume::{ClusterVolume, Failover, Inherited, LostSpan, StackPath, VolumeLabels, VolumeUser};
+use skep_proto::model::volume::{
+    ClusterVolume, Failover, Inherited, LostSpan, Reboot, StackPath, VolumeLabels, VolumeUser,
+};
 
 use super::field::{choice, record};
 use crate::objects as wire;
@@ -34,7 +36,9 @@ record!(ClusterVolume {
     failovers,
     inherited,
     folder,
+    reboot,
 });
+record!(Reboot { stacks, at, index, copied_at });
 record!(Failover { at, from, lost });
 record!(VolumeLabels { name, labels });
 record!(VolumeUser { service, slot });

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
-use skep_proto::model::{Availability, NodeState, ServiceMode, Task, TaskId, TaskState};
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::{Availability, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
 
 use super::Invariant;
 use crate::machine::Machine;
@@ -87,7 +88,17 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
         || service.canary.is_some()
         || must_leave
         || has_busy_volume(state, task)
+        || is_rebooted(state, service)
         || matches!(service.spec.mode, ServiceMode::Replicated { replicas } if is_surplus(replicas))
+}
+
+/// Whether a volume of its stack fails over, which restarts the other services too.
+fn is_rebooted(state: &Observed, service: &Service) -> bool {
+    let Some(stack) = service.spec.annotations.labels.get(STACK_LABEL) else { return false };
+    let records =
+        state.volumes().values().filter(|record| record.recovery.as_ref().is_some_and(|own| own.lost.is_some()));
+    let mut users = records.flat_map(|record| &record.users).filter_map(|user| state.services().named(&user.service));
+    users.any(|user| user.spec.annotations.is_of(stack))
 }
 
 /// Whether a volume of the task is being moved or restored, which stops all tasks that use it.

@@ -22,6 +22,7 @@ mod one_task_per_slot;
 mod own_secrets;
 mod plans;
 pub mod progress;
+mod reboots;
 pub mod releases;
 mod routes;
 mod running_time;
@@ -63,6 +64,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::<whole_points::WholePoints>::default(),
         Box::<last_rounds::LastRounds>::default(),
+        Box::<reboots::Reboots>::default(),
         Box::<one_leader::OneLeader>::default(),
         Box::<same_state::SameState>::default(),
         Box::new(one_owner::OneOwner),

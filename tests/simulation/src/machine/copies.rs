@@ -12,7 +12,7 @@ use skep_network::config::PEERS_PORT;
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
+use skep_proto::model::standby::{Contact, StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
 use skep_volumes::TransferError;
 use skep_volumes::protection::store::{CopyStore, Follower};
@@ -30,8 +30,9 @@ static ADDRESSES: Mutex<BTreeMap<NodeId, IpAddr>> = Mutex::new(BTreeMap::new());
 /// As the keepalive of a real connection.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const GRANT: u8 = 0;
+const PING: u8 = 1;
 /// Plus the position of the volume in its group.
-const ROUND: u8 = 1;
+const ROUND: u8 = 2;
 
 /// The volumes and the standby of each offer, by epoch.
 type Offers = Arc<Mutex<BTreeMap<u64, (Vec<String>, NodeId)>>>;
@@ -79,8 +80,8 @@ impl Copies {
 
     /// The answer to a round is the number of the last write, or 0.
     fn answer(&self, kind: u8, epoch: u64, caller: NodeId) -> Option<u128> {
-        if kind == GRANT {
-            return self.grants.grant(epoch, caller).then_some(0);
+        if kind < ROUND {
+            return (kind == PING || self.grants.grant(epoch, caller)).then_some(0);
         }
         let (names, _) = lock(&self.offers).get(&epoch).filter(|(_, standby)| *standby == caller)?.clone();
         Some(if let Content::Recovered(number) = self.disk.capture(names.get(usize::from(kind - ROUND))?).ok()? {
@@ -157,6 +158,19 @@ impl CopyStore for Copies {
         &self.grants
     }
 
+    async fn adopt_copies(&self, _: &[String], _: Vec<String>) -> Result<(), TransferError> {
+        // A simulated disk keeps its copies by volume.
+        Ok(())
+    }
+
+    async fn record_grant(&self, volumes: &[String]) {
+        self.disk.contacts().entry(volumes[0].clone()).and_modify(|(_, granted)| *granted = sys::elapsed());
+    }
+
+    async fn answers(&self, node: TransferPeer) -> bool {
+        self.caller.call(node, PING, 0).await.is_ok()
+    }
+
     async fn follow(
         &self,
         volumes: &[String],
@@ -164,6 +178,7 @@ impl CopyStore for Copies {
         owner: TransferPeer,
     ) -> Result<Box<dyn Follower>, TransferError> {
         self.caller.call(owner, ROUND, epoch).await?;
+        self.disk.contacts().entry(volumes[0].clone()).or_insert((epoch, sys::elapsed())).0 = epoch;
         Ok(Box::new(Rounds {
             disk: self.disk.clone(),
             caller: self.caller.clone(),
@@ -175,8 +190,13 @@ impl CopyStore for Copies {
 
     async fn standby_copy(&self, volumes: &[String]) -> Result<Option<StandbyCopy>, TransferError> {
         work(500).await;
-        let copy =
-            |generation: &Generation| StandbyCopy { epoch: generation.epoch, age: sys::elapsed() - generation.at };
+        let contact = self.disk.contacts().get(&volumes[0]).copied();
+        let copy = |&Generation { epoch, at, .. }: &Generation| StandbyCopy {
+            epoch,
+            age: sys::elapsed() - at,
+            missing: Vec::new(),
+            contact: contact.map(|(epoch, granted)| Contact { epoch, granted_for: granted.saturating_sub(at) }),
+        };
         let all = self.disk.standbys();
         Ok(volumes
             .iter()

@@ -49,6 +49,8 @@ struct Disk {
     /// What each task found at its start, and the writes until then.
     found: Mutex<BTreeMap<(TaskId, String), (Content, Writes)>>,
     standbys: Mutex<BTreeMap<String, Generation>>,
+    /// By the first name of a group: the epoch of the last offer, and the time of the last grant.
+    contacts: Mutex<BTreeMap<String, (u64, Duration)>>,
     created: Notify,
 }
 
@@ -74,8 +76,8 @@ struct Volume {
 
 impl Volumes {
     pub fn new(node: Arc<FakeNode>, machine: IpAddr) -> Self {
-        let (starts, volumes, found, standbys, created) = Default::default();
-        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys, created }))
+        let (starts, volumes, found, standbys, contacts, created) = Default::default();
+        Self(Arc::new(Disk { node, machine, starts, volumes, found, standbys, contacts, created }))
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -160,6 +162,10 @@ impl Volumes {
 
     pub fn standbys(&self) -> MutexGuard<'_, BTreeMap<String, Generation>> {
         lock(&self.0.standbys)
+    }
+
+    pub fn contacts(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Duration)>> {
+        lock(&self.0.contacts)
     }
 
     /// Makes what `content` returns the volume, sealed at `epoch`. `false` while a container runs with it.

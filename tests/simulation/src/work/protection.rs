@@ -35,8 +35,9 @@ impl Client {
         if self.stacks().revisions(PROTECTED).await?.is_empty() {
             let image = specs::image(Program::GOOD[0], &mut self.rng);
             let service = |volume: &str| json!({"image": image, "restart": "always", "volumes": [volume]});
+            let worker = json!({"image": image, "restart": "always", "depends_on": ["db"]});
             let file = json!({
-                "services": {"db": service("rows:/data"), "web": service("./uploads:/data")},
+                "services": {"db": service("rows:/data"), "web": service("./uploads:/data"), "worker": worker},
                 "volumes": {"rows": null},
                 "x-protect": {"standbys": self.rng.random_range(0..2), "backup": "@yearly", "keep": "last=1"},
             });

@@ -1,14 +1,18 @@
 //! Makes, lists and restores the recovery points of a stack.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use http::Method;
 use skep_backend::exposure::Exposure;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupList;
+use skep_proto::model::recovery::SnapshotList;
 use skep_proto::model::repository::{Backup, larger_before};
-use skep_proto::model::stack::points::{Job, Restore, Stage, Summary, Work};
+use skep_proto::model::stack::points::{Job, Restore, Snapshots, Stage, Summary, Work};
 use skep_proto::model::stack::release::Release;
+use skep_proto::model::volume::VolumeCopy;
 use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
 use skep_stack::release::ReleaseStatus;
@@ -49,7 +53,7 @@ pub struct ListFlags {
 pub struct RestoreFlags {
     #[command(flatten)]
     stack: StackName,
-    /// A backup's id [default: the latest]
+    /// A backup's id; with --as also a snapshot, or `diverged` for what the last failover lost [default: the latest backup]
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     from: Option<String>,
     /// Take the latest backup up to this time, like "2026-03-01 04:00"
@@ -143,13 +147,45 @@ pub async fn list(flags: ListFlags, client: &Client) -> anyhow::Result<()> {
 }
 
 pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()> {
-    let stack = flags.stack.get()?;
+    let stack = flags.stack.clone().get()?;
     let into = flags.into.as_ref().unwrap_or(&stack);
     if flags.job.cancel {
         return cancel(client, into).await;
     }
     ensure!(flags.into.as_ref() != Some(&stack), "--as needs another name than {stack}");
-    let BackupList { target, backups, damaged, .. } = fetch(client, &stack, flags.job.target.as_deref()).await?;
+    let (found, what) = match flags.from.as_deref().filter(|from| !is_id(from)) {
+        Some(name) => {
+            ensure!(flags.into.is_some(), "{name} is no id of a backup; to open a snapshot as a copy, add --as");
+            find_snapshots(client, &stack, name).await?
+        }
+        None => find_backup(client, &stack, &flags).await?,
+    };
+    let is_whole = flags.path.is_empty();
+    if !flags.yes && has_anything(client, into).await? {
+        let replaced = if is_whole { format!("The services and the data of {into}") } else { flags.path.join(", ") };
+        let warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
+        ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
+    } else {
+        eprintln!("Restoring {what}.");
+    }
+    let work =
+        Work::Restore(Restore { paths: flags.path.into_iter().collect(), node_is_off: flags.node_is_off, ..found });
+    let ended = run(client, into, &work, flags.job.detach)
+        .await
+        .with_context(|| format!("the restore of {into} has failed"))?;
+    if is_whole && let Some(exposure) = ended {
+        until_serving(client, into).await?;
+        if exposure.protection().is_some() {
+            eprintln!("Its protection continues: `skep stack protection {into}` shows how far it is.");
+        }
+    }
+    println!("{into}");
+    Ok(())
+}
+
+/// Also returns its description.
+async fn find_backup(client: &Client, stack: &str, flags: &RestoreFlags) -> anyhow::Result<(Restore, String)> {
+    let BackupList { target, backups, damaged, .. } = fetch(client, stack, flags.job.target.as_deref()).await?;
     let found = choose_intact(&backups, &damaged, flags.from.as_deref(), flags.at.as_deref(), "--from")?;
     let found = found.with_context(|| {
         format!("{target} has no such backup of {stack}: see `skep stack backups {stack}`, or name another --target")
@@ -165,31 +201,36 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
             other.id
         );
     }
-    let (what, is_whole) = (format!("the backup {:.8} of {}", found.id, time(found.at)), flags.path.is_empty());
-    if !flags.yes && has_anything(client, into).await? {
-        let replaced = if is_whole { format!("The services and the data of {into}") } else { flags.path.join(", ") };
-        let warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
-        ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
-    } else {
-        eprintln!("Restoring {what}.");
+    let what = format!("the backup {:.8} of {}", found.id, time(found.at));
+    Ok((Restore { target, point: found.id.clone(), ..Restore::default() }, what))
+}
+
+/// The same for the snapshots of the stack's volumes. `name` may lack the number of one that skep has made.
+async fn find_snapshots(client: &Client, stack: &str, name: &str) -> anyhow::Result<(Restore, String)> {
+    let SnapshotList { mut snapshots, warnings } = client.get("/skep/snapshots").await?;
+    let (services, copies) =
+        (service_names(client, stack).await?, client.get::<Vec<VolumeCopy>>("/skep/volumes").await?);
+    ensure!(
+        !services.is_empty(),
+        "the stack {stack} has no services: restore single volumes with `skep volume restore`"
+    );
+    let used = copies.iter().filter(|copy| copy.services.iter().any(|service| services.contains(service)));
+    let own = BTreeSet::from_iter(used.map(|copy| &copy.name));
+    let has_name = |whole: &str| whole == name || whole.rsplit_once('-').is_some_and(|(kind, _)| kind == name);
+    snapshots.retain(|one| has_name(&one.name) && own.contains(&one.volume));
+    let last = snapshots.iter().max_by_key(|one| (one.name == name, one.at));
+    // The node that is away may have the latest.
+    if !warnings.is_empty() && last.is_none_or(|last| last.name != name) {
+        let away = printable(&warnings.join("; ")).to_string();
+        bail!("{away}: start that node, or give the whole name of a snapshot from `skep volume snapshot ls`");
     }
-    let work = Work::Restore(Restore {
-        target,
-        point: found.id.clone(),
-        paths: flags.path.into_iter().collect(),
-        node_is_off: flags.node_is_off,
-    });
-    let ended = run(client, into, &work, flags.job.detach)
-        .await
-        .with_context(|| format!("the restore of {into} has failed"))?;
-    if is_whole && let Some(exposure) = ended {
-        until_serving(client, into).await?;
-        if exposure.protection().is_some() {
-            eprintln!("Its protection continues: `skep stack protection {into}` shows how far it is.");
-        }
-    }
-    println!("{into}");
-    Ok(())
+    let last =
+        last.with_context(|| format!("no volume of {stack} has a snapshot {name}: see `skep volume snapshot ls`"))?;
+    let together = snapshots.iter().filter(|one| (&one.name, &one.node) == (&last.name, &last.node));
+    let volumes = together.map(|one| one.volume.clone()).collect();
+    let what = printable(&format!("the snapshots {} on node {}", last.name, last.node)).to_string();
+    let snapshots = Some(Snapshots { stack: stack.to_owned(), node: last.node.clone(), volumes });
+    Ok((Restore { point: last.name.clone(), snapshots, ..Restore::default() }, what))
 }
 
 pub fn activity(job: &Job) -> String {
@@ -222,10 +263,14 @@ async fn fetch(client: &Client, stack: &str, target: Option<&str>) -> anyhow::Re
 
 /// Whether the stack has services or storage.
 async fn has_anything(client: &Client, stack: &str) -> anyhow::Result<bool> {
-    let own = serde_json::json!({"label": [format!("{STACK_LABEL}={stack}")]}).to_string();
-    let services: Vec<serde::de::IgnoredAny> = client.get(&format!("/services?filters={}", encode(&own))).await?;
     let storage: Vec<serde::de::IgnoredAny> = client.get(&format!("/skep/stacks/{}/storage", encode(stack))).await?;
-    Ok(!services.is_empty() || !storage.is_empty())
+    Ok(!storage.is_empty() || !service_names(client, stack).await?.is_empty())
+}
+
+async fn service_names(client: &Client, stack: &str) -> anyhow::Result<BTreeSet<String>> {
+    let own = serde_json::json!({"label": [format!("{STACK_LABEL}={stack}")]}).to_string();
+    let services: Vec<serde_json::Value> = client.get(&format!("/services?filters={}", encode(&own))).await?;
+    Ok(services.iter().filter_map(|service| service["Spec"]["Name"].as_str()).map(str::to_owned).collect())
 }
 
 /// Returns the stack as it is after the job; `None` with `detach`.

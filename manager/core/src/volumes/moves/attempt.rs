@@ -9,7 +9,7 @@ use skep_proto::text::clip;
 
 use crate::placement::targets::Targets;
 use crate::store::{Group, State};
-use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
+use crate::volumes::group::{Data, VolumeGroup, hand_over, is_lost};
 
 /// How long a requested move waits for a node that is down.
 const WAITING_LIMIT: Duration = Duration::from_secs(3600);
@@ -161,7 +161,7 @@ impl<'a> Attempt<'a> {
 
     fn commit(&self, record: &mut ClusterVolume, epoch: u64) {
         record.leftovers.push(Leftover { node: record.owner, epoch: self.epoch, keep: true, has_diverged: false });
-        hand_over(self.group.state, record, self.moving.to, epoch);
+        hand_over(self.group.state, record, self.moving.to, epoch, Data::Continued);
         (record.moving, record.failure, record.interrupted) = (None, None, false);
     }
 }

@@ -11,7 +11,7 @@ use skep_proto::model::{ClusterVolume, NodeId, TaskState};
 use super::Round;
 use crate::placement::mounts;
 use crate::store::State;
-use crate::volumes::group::hand_over;
+use crate::volumes::group::{Data, hand_over};
 
 pub(super) fn adopt(round: &mut Round<'_>) {
     let state = round.state;
@@ -35,7 +35,7 @@ pub(super) fn adopt(round: &mut Round<'_>) {
             record.leftovers.retain(|left| left.node != node);
             record.leftovers.push(Leftover { node: record.owner, epoch: taken, keep: true, has_diverged: true });
             (record.moving, record.recovery, record.interrupted) = (None, None, true);
-            hand_over(state, record, node, epoch);
+            hand_over(state, record, node, epoch, Data::Replaced);
         });
     }
 }

@@ -1,17 +1,19 @@
 //! Decides when a standby takes over, and which one. [`skep_proto::model::standby`] says why only one node writes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::standby::{LEASE, LEASE_WAIT, Standby, StandbyCopy};
 use skep_proto::model::transfer::{MovePhase, TransferStage};
-use skep_proto::model::volume::LostSpan;
-use skep_proto::model::{ClusterVolume, NodeId, NodeState, Timestamp};
+use skep_proto::model::volume::{LostSpan, Reboot};
+use skep_proto::model::{ClusterVolume, NodeId, NodeState, Service, Timestamp};
 use skep_proto::text::clip;
 
 use super::recovery::{self, Step};
-use super::{ProtectionError, Round, labels, standbys, working_owner};
+use super::{ProtectionError, Round, inheritance, labels, standbys, working_owner};
+use crate::placement::eviction::must_move;
 use crate::placement::location::REPORTED_WITHIN;
 use crate::reconcile::Env;
 use crate::store::{Group, ServiceRef, State};
@@ -108,7 +110,7 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
         let verdict = match node.description.transfer(first.name(), first.epoch) {
             _ if is_lost(node) && recovery.requested => Err("it is down".into()),
             Some(report) if node.state == NodeState::Ready && report.stage == TransferStage::Fenced => {
-                check_copy(round, records, recovery, standby, report.copy)
+                check_copy(round, records, recovery, standby, report.copy.as_ref())
             }
             Some(report) if report.stage == TransferStage::Failed => Err(clip(&report.error).to_owned()),
             Some(_) | None => {
@@ -147,35 +149,65 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
     Some(Step::Replace(newest, state.supports(Feature::StackProtection).then_some(lost)))
 }
 
+/// The order to restart the stacks of these volumes. The copy of one of several replicas is not the data of its stack.
+pub(super) fn reboot(round: &Round<'_>, records: &[&ClusterVolume], lost: LostSpan) -> Option<Reboot> {
+    let state = round.state;
+    let runs_elsewhere = |service: &Service| {
+        let mut rows = state.services().reference(service.id).into_iter().flat_map(|own| state.rows_of_service(own));
+        rows.any(|(_, row)| row.is_running() && must_move(state, row).is_none())
+    };
+    let users = VolumeGroup { state, records: records.to_vec() }
+        .services()
+        .filter(|user| !runs_elsewhere(user))
+        .collect::<Vec<_>>();
+    let stacks = BTreeSet::from_iter(users.into_iter().filter_map(inheritance::stack_of));
+    (state.supports(Feature::Reboots) && !stacks.is_empty()).then(|| Reboot {
+        stacks: stacks.into_iter().map(str::to_owned).collect(),
+        at: round.now,
+        index: state.index(),
+        copied_at: lost.from,
+    })
+}
+
 /// The age of a copy that may take over, or why it may not.
 fn check_copy(
     round: &Round<'_>,
     records: &[&ClusterVolume],
     recovery: &Recovery,
     standby: &Standby,
-    copy: Option<StandbyCopy>,
+    copy: Option<&StandbyCopy>,
 ) -> Result<Duration, String> {
     let (first, name) = (records[0], records[0].name());
-    let StandbyCopy { epoch, age } = copy.ok_or("its first copy is not complete")?;
-    if epoch != standby.epoch && !(recovery.accepts_loss && recovery.is_node_off) {
+    let StandbyCopy { epoch, age, missing, contact } = copy.ok_or("its first copy is not complete")?;
+    let is_same_data = standby.valid_from().is_some_and(|earliest| *epoch >= earliest) && *epoch <= standby.epoch;
+    let was_offered = *epoch == standby.epoch || contact.is_some_and(|contact| contact.epoch == standby.epoch);
+    let is_safe =
+        if is_same_data { was_offered || recovery.is_node_off } else { recovery.accepts_loss && recovery.is_node_off };
+    if !is_safe {
         return Err(format!(
-            "its copy is {} s old, and from before the volume's last move, restore or change of labels; `skep volume \
+            "its copy is {} s old, and from before the volume's last move, restore or change; `skep volume \
              failover {name} --accept-loss --node-is-off` takes it",
             age.as_secs()
         ));
     }
-    // An operator comes later than the planner, and a node writes nothing while it is off.
-    let owner = round
-        .state
-        .nodes()
-        .get(first.owner)
-        .filter(|owner| (recovery.requested || owner.is_shutting_down()) && is_lost(owner));
-    let loss = age.saturating_sub(owner.map_or(Duration::ZERO, |owner| recovery.since.since(owner.meta.updated_at)));
-    if loss > standbys::strictest(records).max_loss && !recovery.accepts_loss {
-        let seconds = loss.as_secs();
-        return Err(format!(
-            "its copy may lack the last {seconds} s; `skep volume failover {name} --accept-loss` takes it"
-        ));
+    if recovery.accepts_loss {
+        return Ok(*age);
     }
-    Ok(age)
+    let owner = round.state.nodes().get(first.owner);
+    let has_data = |volume: &&String| owner.is_none_or(|owner| !owner.description.is_volume_empty(volume));
+    let take = format!("`skep volume failover {name} --accept-loss` takes it");
+    if let Some(volume) = missing.iter().find(has_data) {
+        return Err(format!("its copy is from before the volume {volume} was added, which would start empty; {take}"));
+    }
+    // An operator comes later than the planner, and a node writes nothing while it is off.
+    let off = owner.filter(|owner| (recovery.requested || owner.is_shutting_down()) && is_lost(owner));
+    let loss = age.saturating_sub(off.map_or(Duration::ZERO, |owner| recovery.since.since(owner.meta.updated_at)));
+    // The owner writes only under a lease, from a leader or from this standby. Any other time costs nothing.
+    let max_loss = standbys::strictest(records).max_loss;
+    let has_only_aged =
+        first.is_leased && standby.is_current && contact.is_some_and(|contact| contact.granted_for <= max_loss);
+    if loss > max_loss && !has_only_aged {
+        return Err(format!("its copy may lack the last {} s; {take}", loss.as_secs()));
+    }
+    Ok(*age)
 }

@@ -115,11 +115,13 @@ pub struct Protector {
     lease_wait: LeaseWait,
     /// An automatic failover waits for a task that needs the volume, or for room on a standby.
     watches_tasks: bool,
+    /// The time of its first plan.
+    leads_since: Option<Timestamp>,
 }
 
 impl Protector {
     pub fn new(lease_wait: LeaseWait) -> Self {
-        Self { lease_wait, watches_tasks: false }
+        Self { lease_wait, watches_tasks: false, leads_since: None }
     }
 }
 
@@ -155,17 +157,18 @@ impl Planner for Protector {
 
     fn plan(&mut self, state: &State, (): (), env: &mut Env<'_>) -> Plan {
         self.watches_tasks = state.volumes().values().any(|record| failover::is_considered(state, record));
-        plan(state, env, &*self.lease_wait)
+        plan(state, env, &*self.lease_wait, *self.leads_since.get_or_insert(env.now))
     }
 }
 
-fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration) -> Plan {
+fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration, leads_since: Timestamp) -> Plan {
     if !state.supports(Feature::Protection) {
         return Plan::default();
     }
     let (epochs, plan, changed) = (Epochs::of(state), Plan::default(), BTreeSet::new());
     let awaits_nodes = restored::awaits_nodes(state);
-    let mut round = Round { state, now: env.now, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };
+    let mut round =
+        Round { state, now: env.now, leads_since, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };
     adoption::adopt(&mut round);
     restored::end_if_real(&mut round);
     // Standbys are placed only for whole stacks.
@@ -257,6 +260,7 @@ pub fn check_node(node: &Node) -> Result<(), ProtectionError> {
 struct Round<'a> {
     state: &'a State,
     now: Timestamp,
+    leads_since: Timestamp,
     lease_wait: &'a dyn Fn(&str) -> Duration,
     epochs: Epochs,
     /// See [`restored::awaits_nodes`].
@@ -282,6 +286,7 @@ impl<'a> Round<'a> {
             .or_else(|| last_round::begin_if_due(self, record))
             .or_else(|| inheritance::gather(self, record))
             .or_else(|| standbys::place(self, record))
+            .or_else(|| standbys::judge_copies(self, record))
             .or_else(|| failover::begin_if_due(self, record))
             .or_else(|| backups::advance(self, record))
     }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | at rest | an operator asks; the owner of a leased volume is lost | preparing, with a new epoch |
 //! | preparing | a standby's copy will do, and all grants have run out; the restored data is on its node | last |
-//! | last | the node has sealed the new data | at rest on that node, with a new epoch |
+//! | last | the node has sealed the new data | at rest on that node, with a new epoch; a failover reboots the stack |
 //! | preparing | a failure, a cancellation; the owner returns during a failover | at rest, with a new epoch |
 //! | last | the node reports a failure, or is lost while the owner is back | at rest, with a new epoch |
 
@@ -21,7 +21,7 @@ use super::{ProtectionError, Round, check_managers, failover, labels, last_round
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::epochs::Epochs;
-use crate::volumes::group::{VolumeGroup, hand_over, is_lost};
+use crate::volumes::group::{Data, VolumeGroup, hand_over, is_lost};
 
 /// How long the failure of a request is shown.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
@@ -136,8 +136,12 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
         (Some(to), Some(LastRound::Sent) | None) => judge(state, &records, recovery, to),
         (None, _) => failover::judge(round, &records, recovery),
     }?;
-    let epoch = round.epochs.next();
-    round.change(records, |record| take(state, record, &step, epoch, now))
+    let lost = recovery.lost.filter(|_| matches!(step, Step::Commit(_)));
+    let (reboot, epoch) = (lost.and_then(|lost| failover::reboot(round, &records, lost)), round.epochs.next());
+    round.change(records, |record| {
+        take(state, record, &step, epoch, now);
+        record.reboot = reboot.clone().or(record.reboot.take());
+    })
 }
 
 /// The next step once the node is known. It reports under the first name.
@@ -194,12 +198,13 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
                 let kept = if state.supports(Feature::MeasuredLoss) { MAX_FAILOVERS } else { 1 };
                 record.failovers.drain(..record.failovers.len().saturating_sub(kept));
             }
+            let data = if recovery.origin.is_some() { Data::Replaced } else { Data::Continued };
             if let Some(origin) =
                 recovery.origin.filter(|origin| origin.volume == record.name() && !origin.target.is_empty())
             {
                 super::backups::remember_target(state, record, &origin.target);
             }
-            return hand_over(state, record, *to, epoch);
+            return hand_over(state, record, *to, epoch, data);
         }
         Step::Withdraw => None,
         Step::Fail(reason) => Some(reason.clone()),

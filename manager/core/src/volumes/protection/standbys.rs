@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::TransferStage;
-use skep_proto::model::{Availability, ClusterVolume, Node, NodeId};
+use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState};
 
 use super::{Round, check_node, working_owner};
 use crate::placement::filter;
@@ -20,6 +21,8 @@ const ABSENCE: Duration = Duration::from_secs(600);
 const FAILING: Duration = Duration::from_secs(15);
 /// The time that a standby has to catch up with an owner that has just returned.
 const RECONNECTING: Duration = Duration::from_secs(20);
+/// By then a new leader knows whether an owner that is recorded as ready is still there.
+const NODES_KNOWN: Duration = Duration::from_secs(30);
 
 /// The records that have the same standbys as this one, by name.
 pub(super) fn members<'a>(state: &'a State, record: &'a ClusterVolume) -> Vec<&'a ClusterVolume> {
@@ -74,15 +77,46 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
         return None;
     }
     let kept = |node| before.iter().find(|standby| standby.node == node && is_same_group).copied();
-    let standbys: Vec<Standby> = nodes
-        .into_iter()
-        .map(|node| kept(node).unwrap_or_else(|| Standby { node, epoch: round.epochs.next() }))
-        .collect();
+    let standbys: Vec<Standby> =
+        nodes.into_iter().map(|node| kept(node).unwrap_or_else(|| renew(&group, node, round.epochs.next()))).collect();
     let epoch = round.epochs.next();
     round.change(group.records, |record| {
         // The owner gets orders only for records with an epoch.
         (record.standbys, record.is_leased, record.epoch) = (standbys.clone(), is_leased, epoch);
     })
+}
+
+/// The standby on `node` under a new epoch. The copy that it has stays valid, unless a volume has got other data.
+fn renew(group: &VolumeGroup<'_>, node: NodeId, epoch: u64) -> Standby {
+    if !group.state.supports(Feature::Reboots) {
+        return Standby::new(node, epoch);
+    }
+    let before = group.records.iter().flat_map(|record| &record.standbys).filter(|standby| standby.node == node);
+    let earliest = before.map(|standby| standby.valid_from().unwrap_or(epoch)).max().unwrap_or(epoch);
+    Standby { earliest, ..Standby::new(node, epoch) }
+}
+
+/// Records which copies are within the allowed loss, for as long as the owner may be writing. After an outage of the
+/// managers, this tells a copy that was behind from one that has only aged while nothing ran.
+pub(super) fn judge_copies<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
+    let state = round.state;
+    let has_owner = state.nodes().get(record.owner).is_some_and(|owner| !is_lost(owner));
+    if !(record.is_leased && has_owner && state.supports(Feature::Reboots)) {
+        return None;
+    }
+    let records = members(state, record);
+    let (first, max_loss) = (records[0].name(), strictest(&records).max_loss);
+    let mut standbys = record.standbys.clone();
+    for standby in &mut standbys {
+        let node = state.nodes().get(standby.node).filter(|node| node.state == NodeState::Ready);
+        let lag = node.and_then(|node| node.description.transfer(first, standby.epoch)?.lag);
+        standby.is_current = lag.is_some_and(|lag| lag.bound <= max_loss)
+            || (standby.is_current && !round.has_reached(round.leads_since.after(NODES_KNOWN)));
+    }
+    if standbys == record.standbys {
+        return None;
+    }
+    round.change(records, |record| record.standbys.clone_from(&standbys))
 }
 
 /// The present standbys that stay, and new ones; sorted. One that is unsuitable or does not keep up stays until enough

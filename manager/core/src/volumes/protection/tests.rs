@@ -1,6 +1,8 @@
+mod copies;
 mod failover;
 mod lineage;
 mod ownership;
+mod reboot;
 mod shutdown;
 mod stacks;
 mod successors;
@@ -73,7 +75,7 @@ impl World {
     /// The standby reports a copy of that age, made under its present order.
     fn is_fenced(&mut self, node: &str, age: Duration) {
         let order = self.orders(node).standbys.remove(0);
-        let copy = Some(StandbyCopy { epoch: order.epoch, age });
+        let copy = Some(StandbyCopy { epoch: order.epoch, age, ..StandbyCopy::default() });
         self.reports(
             node,
             TransferReport { copy, ..TransferReport::new("data", order.fence.unwrap(), TransferStage::Fenced) },
@@ -192,7 +194,7 @@ fn an_old_copy_takes_over_only_if_an_operator_accepts_the_loss() {
 #[test]
 fn a_copy_from_before_the_lease_does_not_take_over_by_itself() {
     let (mut world, _) = database("skep.standby=1");
-    let copy = Some(StandbyCopy { epoch: world.record().standbys[0].epoch, age: MINUTE });
+    let copy = Some(StandbyCopy { epoch: world.record().standbys[0].epoch, age: MINUTE, ..StandbyCopy::default() });
     world.set("skep.failover=auto").unwrap();
     world.set_state("n1", NodeState::Down);
     world.reports(

@@ -131,6 +131,24 @@ fn a_pod_that_a_taint_evicts_takes_its_volume_along() {
 }
 
 #[test]
+fn a_volume_that_has_failed_over_to_a_full_disk_moves_on_but_one_that_has_filled_its_node_stays() {
+    let fill = |world: &mut World, node| {
+        world.update_node(world.named(node), |node| node.description.health.get_or_insert_default().disk_full = true);
+    };
+    let (mut world, id) = database(AUTO);
+    fill(&mut world, "n1");
+    world.end(&world.running(id)[0], TaskState::Failed, "no space");
+    world.pass(MINUTE);
+    assert_eq!(world.record().moving, None);
+    world.set_state("n1", NodeState::Down);
+    world.is_fenced("n2", MINUTE);
+    fill(&mut world, "n2");
+    world.has_sealed("n2", &["data"]);
+    world.finish_moves();
+    assert_eq!(world.homes(id), ["n3"]);
+}
+
+#[test]
 fn a_second_failover_keeps_the_loss_of_the_first() {
     let (mut world, _) = database(AUTO);
     world = world.with_manager();
