@@ -56,7 +56,7 @@ pub fn send(
     let ranges = match (&source.written, &mut source.traced) {
         (Some(written), _) => written.ranges(&source.table[id], &stamp),
         (None, Some(traced)) => {
-            traced.select(kind, &handle, &status, &source.table[id]).context("flush", &source.root, path)?
+            traced.select(kind, &handle, &status, (id, &source.table[id])).context("flush", &source.root, path)?
         }
         (None, None) => None,
     };

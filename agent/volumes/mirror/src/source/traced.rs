@@ -11,7 +11,7 @@ use rustix::fs::StatxAttributes;
 use crate::Pass;
 use crate::disk::{Entry, Handle, Status, sys, whole_blocks};
 use crate::path::SharedPath;
-use crate::table::{Identity, Inode};
+use crate::table::{Identity, Inode, InodeId};
 use crate::trace::{Subscription, WHOLE};
 
 /// Smaller files are read whole, which costs less than writing them back.
@@ -27,6 +27,8 @@ pub struct Traced {
     changed: HashMap<u64, Vec<Range<u64>>>,
     /// Whether no record was lost since the latest live pass began.
     pub is_complete: bool,
+    /// A record was lost since the writers were last stopped. It may have been that of an operation still in progress.
+    has_lost: bool,
     /// The names of that pass, by the number of their inode.
     paths: Vec<(u64, SharedPath)>,
     /// Those that can change without a record, because they may have dirty pages.
@@ -35,6 +37,8 @@ pub struct Traced {
 
 struct File {
     identity: Identity,
+    /// The inode of the copy that has the rest. A file that is renamed during a scan may have two for a while.
+    copy: InodeId,
     /// What has changed since it was last written back.
     unread: Vec<Range<u64>>,
     /// Since when it has been read only in parts.
@@ -46,16 +50,17 @@ struct File {
 impl Traced {
     pub fn new(subscription: Subscription) -> Self {
         let (files, changed, paths, unsettled) = Default::default();
-        Self { subscription, files, changed, is_complete: false, paths, unsettled }
+        Self { subscription, files, changed, is_complete: false, has_lost: false, paths, unsettled }
     }
 
     /// Takes the records up to now.
     pub fn update(&mut self) {
         let Some(changes) = self.subscription.take() else {
             // The ctime of the others shows whether they have changed.
-            self.files.retain(|_, file| file.was_just_read || !file.unread.is_empty());
+            let has_begun = |number: &u64| self.changed.get(number).is_some_and(|begun| !begun.is_empty());
+            self.files.retain(|number, file| file.was_just_read || !file.unread.is_empty() || has_begun(number));
             self.files.values_mut().for_each(|file| file.unread = vec![WHOLE]);
-            self.is_complete = false;
+            (self.is_complete, self.has_lost) = (false, true);
             return;
         };
         self.files.values_mut().for_each(|file| file.was_just_read = false);
@@ -87,6 +92,7 @@ impl Traced {
     /// After a last pass. No operation was in progress during it.
     pub fn end_round(&mut self) {
         self.changed.clear();
+        self.has_lost = false;
     }
 
     pub fn mark_changed(&mut self, number: u64) {
@@ -123,12 +129,14 @@ impl Traced {
         kind: Pass,
         handle: &Handle,
         status: &Status,
-        copy: &Inode,
+        (id, copy): (InodeId, &Inode),
     ) -> io::Result<Option<Vec<Range<u64>>>> {
         let stamp = status.stamp();
         let (number, identity) = (stamp.identity.number, stamp.identity);
-        let known =
-            self.files.remove(&number).filter(|file| file.identity == identity && copy.origin == Some(identity));
+        let known = self
+            .files
+            .remove(&number)
+            .filter(|file| (file.identity, file.copy, copy.origin) == (identity, id, Some(identity)));
         // DAX bypasses the page cache.
         if stamp.size < LARGE || status.raw().stx_attributes.contains(StatxAttributes::DAX) {
             return Ok(None);
@@ -141,9 +149,12 @@ impl Traced {
         let next = match kind {
             Pass::Live => {
                 sys::write_back(handle.file().as_fd())?;
+                if self.has_lost {
+                    self.changed.insert(number, vec![WHOLE]);
+                }
                 let since = known.and_then(|file| file.trusted_since).unwrap_or_else(Instant::now);
-                let (trusted_since, was_just_read) = (ranges.is_some().then_some(since), ranges.is_some());
-                Some(File { identity, unread: Vec::new(), trusted_since, was_just_read })
+                let trusted_since = ranges.is_some().then_some(since);
+                Some(File { identity, copy: id, unread: Vec::new(), trusted_since, was_just_read: true })
             }
             Pass::Last => known,
         };

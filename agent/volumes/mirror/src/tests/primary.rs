@@ -170,7 +170,7 @@ pub fn steps(count: std::ops::Range<usize>) -> Vec<Step> {
     sample(prop::collection::vec((0..2usize, change, bytes(SPAN), bytes(SPAN / 12), any::<u8>()), count))
 }
 
-fn sample<S: Strategy>(strategy: S) -> S::Value {
+pub fn sample<S: Strategy>(strategy: S) -> S::Value {
     strategy.new_tree(&mut TestRunner::default()).unwrap().current()
 }
 

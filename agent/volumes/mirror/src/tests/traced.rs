@@ -1,20 +1,28 @@
 //! Rounds that learn their changes from the kernel's tracepoints.
 
 use std::slice;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{Advice, XattrFlags, fadvise, setxattr};
+use rustix::fs::{Advice, CWD, RenameFlags, XattrFlags, fadvise, renameat_with, setxattr};
 
 use super::disk::Disk;
-use super::primary::{LargeFiles, Link, change_trees_between_all_steps, steps};
+use super::primary::{LargeFiles, Link, change_trees_between_all_steps, sample, steps};
+use super::random::{Writer, changes};
 use super::*;
 
 fn on_each_file_system(test: impl Fn(&Folders)) {
     ["ext4", "xfs"].into_iter().for_each(|kind| test(&Folders::on(&Disk::new(kind))));
 }
 
-fn lose_records(link: &Link) {
-    link.primary.sources[0].traced.as_ref().unwrap().subscription.lose();
+/// Makes changes until the round is prepared.
+fn prepare_beside<T>(link: &mut Link, changes: impl Iterator<Item = T>, apply: impl FnMut(T)) {
+    std::thread::scope(|scope| {
+        let preparing = scope.spawn(|| link.prepare().unwrap());
+        changes.take_while(|_| !preparing.is_finished()).for_each(apply);
+    });
+}
+
+fn saboteur(link: &Link) -> impl Fn() + use<> {
+    link.primary.sources[0].traced.as_ref().unwrap().subscription.saboteur()
 }
 
 #[test]
@@ -32,11 +40,11 @@ fn rounds_follow_any_edits_of_large_files_also_when_records_are_lost() {
             link.prepare().unwrap();
             files.apply(&steps(0..5));
             if round % 11 == 5 {
-                lose_records(&link);
+                saboteur(&link)();
             }
             link.finish(|| files.apply(&steps(0..5)));
             if round % 13 == 5 {
-                lose_records(&link);
+                saboteur(&link)();
             }
         }
     });
@@ -47,16 +55,13 @@ fn rounds_follow_any_edits_of_large_files_also_when_records_are_lost() {
 fn files_that_were_read_beside_a_writer_become_equal() {
     on_each_file_system(|folders| {
         let (files, mut link) = (LargeFiles::new(folders), Link::traced(slice::from_ref(&folders.from)));
-        for _ in 0..40 {
-            let (steps, is_done) = (steps(100..101), AtomicBool::new(false));
-            std::thread::scope(|scope| {
-                scope.spawn(|| {
-                    let prepared = link.prepare();
-                    is_done.store(true, Ordering::Relaxed);
-                    prepared.unwrap();
-                });
-                let some = steps.chunks(1).cycle().take(1000);
-                some.take_while(|_| !is_done.load(Ordering::Relaxed)).for_each(|one| files.apply(one));
+        for round in 0..60 {
+            let (steps, lose_records) = (steps(100..101), saboteur(&link));
+            prepare_beside(&mut link, steps.chunks(1).cycle().take(1000).enumerate(), |(number, one)| {
+                if round % 2 == 1 && number < round / 2 {
+                    lose_records();
+                }
+                files.apply(one);
             });
             link.finish(|| ());
         }
@@ -102,6 +107,38 @@ fn the_pause_sees_changes_deep_in_a_settled_tree() {
             link.round();
             link.prepare().unwrap();
             change();
+            link.finish(|| ());
+        }
+    });
+}
+
+/// A scan may then find one inode under both names.
+#[test]
+#[ignore = "needs root"]
+fn files_that_exchange_their_names_during_a_scan_become_equal() {
+    let disk = Disk::new("ext4");
+    let folders = Folders::on(&disk);
+    let [first, last] = ["a", "z"].map(|name| folders.write(name, content(0, 64 * BLOCK)));
+    (0..300).for_each(|number| drop(folders.write(format!("m{number}"), "")));
+    let (files, mut link) = ([edit(&first), edit(&last)], Link::traced(slice::from_ref(&folders.from)));
+    for round in 0..40 {
+        files.iter().for_each(|file| file.write_all_at(&[round + 1], (u64::from(round) | 1) * BLOCK).unwrap());
+        prepare_beside(&mut link, std::iter::repeat(()), |()| {
+            renameat_with(CWD, &first, CWD, &last, RenameFlags::EXCHANGE).unwrap();
+            std::thread::sleep(Duration::from_micros(200));
+        });
+        link.finish(|| ());
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_tree_that_was_scanned_beside_a_writer_becomes_equal() {
+    on_each_file_system(|folders| {
+        let (mut writer, mut link) = (Writer::new(&folders.from), Link::traced(slice::from_ref(&folders.from)));
+        for _ in 0..60 {
+            let changes = sample(changes(60..61));
+            prepare_beside(&mut link, changes.chunks(1).cycle().take(1000), |one| writer.apply_all(one));
             link.finish(|| ());
         }
     });

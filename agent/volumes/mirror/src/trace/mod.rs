@@ -127,9 +127,11 @@ impl Subscription {
         changes
     }
 
+    /// Returns a function that makes it lose records.
     #[cfg(test)]
-    pub fn lose(&self) {
-        lock(&self.log).lose();
+    pub fn saboteur(&self) -> impl Fn() + use<> {
+        let log = Arc::clone(&self.log);
+        move || lock(&log).lose()
     }
 }
 
