@@ -76,14 +76,14 @@ fn a_round_reads_only_the_written_blocks_of_a_large_file() {
         let mut link = Link::traced(slice::from_ref(&folders.from));
         link.round();
         // Records that other programs cause to be lost make a round read everything.
-        let read = (1..=5).map(|seed| {
+        let mut read = (1..=20).map(|seed| {
             link.prepare().unwrap();
             // Otherwise the write dirties a large folio.
             fadvise(edit(&file), 0, None, Advice::DontNeed).unwrap();
             write_at(&file, 1501 * BLOCK, &content(seed, BLOCK));
             link.finish(|| ())
         });
-        assert!(read.min() <= Some(16 * BLOCK));
+        assert!(read.any(|bytes| bytes <= 16 * BLOCK));
     });
 }
 

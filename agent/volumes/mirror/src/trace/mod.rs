@@ -66,6 +66,8 @@ pub struct Changed {
 struct Log {
     /// In the kernel's encoding.
     device: u64,
+    /// See [`Record::disk`]; `None` if it is not known.
+    disk: Option<Vec<u8>>,
     block_size: u64,
     /// `None` once a record is lost.
     changes: Option<Changes>,
@@ -85,9 +87,16 @@ impl Tracing {
         if roots.iter().any(|root| device_of(root).is_ok_and(|own| own != device)) {
             return Err(Untraced::FileSystem);
         }
+        let disk = disk_of(device);
         let (tracer, device) = (self.tracer(kind)?, u64::from(major(device)) << 20 | u64::from(minor(device)));
         let subscribe = || {
-            let log = Log { device, block_size: file_system.f_bsize as u64, changes: Some(Changes::new()), entries: 0 };
+            let log = Log {
+                device,
+                disk: disk.clone(),
+                block_size: file_system.f_bsize as u64,
+                changes: Some(Changes::new()),
+                entries: 0,
+            };
             let log = Arc::new(Mutex::new(log));
             tracer.add(&log);
             Subscription { tracing: self.clone(), kind, tracer: Arc::clone(&tracer), log }
@@ -136,9 +145,10 @@ impl Subscription {
 }
 
 impl Log {
-    fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: &Record<'_>) {
         let Some(changes) = &mut self.changes else { return };
-        if record.device.is_some_and(|device| device != self.device) {
+        let is_on_other_disk = record.disk.zip(self.disk.as_deref()).is_some_and(|(disk, own)| disk != own);
+        if is_on_other_disk || record.device.is_some_and(|device| device != self.device) {
             return;
         }
         let changed = changes.entry(record.inode).or_insert_with(|| {
@@ -158,6 +168,13 @@ impl Log {
     fn lose(&mut self) {
         self.changes = None;
     }
+}
+
+/// A partition has the backing device of its parent.
+fn disk_of(device: u64) -> Option<Vec<u8>> {
+    let own = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+    let link = ["bdi", "../bdi"].into_iter().find_map(|name| std::fs::read_link(Path::new(&own).join(name)).ok())?;
+    Some(link.file_name()?.as_encoded_bytes().to_vec())
 }
 
 /// Returns by how many ranges the list has grown. Sequential writes extend its last one.

@@ -49,15 +49,18 @@ pub enum Change {
 pub struct Layout {
     pub id: u16,
     meaning: Meaning,
-    /// A folio names only its whole disk, so it counts for the inode of that number on any file system.
     device: Option<Field>,
+    /// A folio names only its whole disk, so it counts for the inode of that number on each partition.
+    disk: Option<Field>,
     inode: Field,
     values: Vec<Field>,
 }
 
-pub struct Record {
+pub struct Record<'a> {
     /// In the kernel's encoding.
     pub device: Option<u64>,
+    /// The name of its backing device, such as `254:0`.
+    pub disk: Option<&'a [u8]>,
     pub inode: u64,
     meaning: Meaning,
     values: [u64; 2],
@@ -120,6 +123,7 @@ impl Point {
             id: format.lines().find_map(|line| line.strip_prefix("ID: "))?.parse().ok()?,
             meaning: self.meaning,
             device: field(format, "dev"),
+            disk: field(format, "name[32]"),
             inode: field(format, self.inode)?,
             values: names.into_iter().map(|name| field(format, name)).collect::<Option<_>>()?,
         })
@@ -135,12 +139,12 @@ fn field(format: &str, name: &str) -> Option<Field> {
         }
         let mut number = |key| parts.next()?.strip_prefix(key)?.parse::<u16>().ok().map(usize::from);
         let (offset, size) = (number("offset:")?, number("size:")?);
-        matches!(size, 4 | 8).then_some(offset..offset + size)
+        Some(offset..offset + size)
     })
 }
 
 /// Reads the content of a ring. `None` if a sample is not understood, which counts as a lost one.
-pub fn read(mut bytes: &[u8], layouts: &[Layout], mut each: impl FnMut(Record)) -> Option<()> {
+pub fn read(mut bytes: &[u8], layouts: &[Layout], mut each: impl FnMut(Record<'_>)) -> Option<()> {
     // `struct perf_event_header`; a sample continues with the length of its fields.
     while let Some([k0, k1, k2, k3, _, _, s0, s1]) = bytes.first_chunk().copied() {
         let (record, rest) = bytes.split_at_checked(usize::from(u16::from_ne_bytes([s0, s1])).max(8))?;
@@ -164,13 +168,14 @@ pub fn read(mut bytes: &[u8], layouts: &[Layout], mut each: impl FnMut(Record)) 
                 *slot = value(field)?;
             }
             let device = layout.device.as_ref().and_then(value);
-            each(Record { device, inode: value(&layout.inode)?, meaning: layout.meaning, values });
+            let disk = layout.disk.clone().and_then(|field| fields.get(field)?.split(|byte| *byte == 0).next());
+            each(Record { device, disk, inode: value(&layout.inode)?, meaning: layout.meaning, values });
         }
     }
     Some(())
 }
 
-impl Record {
+impl Record<'_> {
     /// `page` and `block` are the sizes of those in bytes.
     pub fn change(&self, page: u64, block: u64) -> Change {
         let [start, length] = self.values;
@@ -210,7 +215,7 @@ mod tests {
     #[test]
     fn a_dirty_folio_may_be_as_large_as_its_alignment_allows() {
         let mut found = Vec::new();
-        let each = |record: Record| found.push((record.inode, record.change(1, 1)));
+        let each = |record: Record<'_>| found.push((record.inode, record.change(1, 1)));
         read(&[5, 12, 0].map(sample).concat(), &[DIRTIED.layout(FORMAT).unwrap()], each).unwrap();
         assert_eq!(found, [5..6, 12..16, 0..2048].map(|pages| (7, Change::Written(pages))));
         assert!(DIRECT.layout(FORMAT).is_none());
