@@ -97,7 +97,7 @@ fn renew(group: &VolumeGroup<'_>, node: NodeId, epoch: u64) -> Standby {
 }
 
 /// Records which copies are within the allowed loss, for as long as the owner may be writing. After an outage of the
-/// managers, this tells a copy that was behind from one that has only aged while nothing ran.
+/// managers, the record shows whether an old copy lacks writes, or is old only because the owner was not running.
 pub(super) fn judge_copies<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
     let has_owner = state.nodes().get(record.owner).is_some_and(|owner| !is_lost(owner));
