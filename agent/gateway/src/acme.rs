@@ -2,23 +2,26 @@
 
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::header::{DATE, RETRY_AFTER};
+use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
 use instant_acme::{
     AuthorizationStatus, BodyWrapper, BytesResponse, CertificateIdentifier, ChallengeType, Error, HttpClient,
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy, RevocationReason, RevocationRequest,
 };
+use jiff::fmt::rfc2822::DateTimeParser;
 use skep_backend::authority::{Account, Authority, AuthorityError, Window};
 use skep_proto::model::Timestamp;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
 use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
 use skep_proto::model::repository::Confidential;
 
-use crate::dns;
+use crate::{dns, lock};
 
 /// For one request, and for a validation or an issuance.
 const REQUEST: Duration = Duration::from_secs(30);
@@ -34,7 +37,14 @@ pub struct Acme;
 #[derive(Clone)]
 struct Http {
     client: reqwest::Client,
-    retry_after: Arc<Mutex<Option<Duration>>>,
+    /// `None` if the last request got none.
+    last: Arc<Mutex<Option<Answer>>>,
+}
+
+#[derive(Clone, Copy)]
+struct Answer {
+    status: StatusCode,
+    retry_after: Option<Duration>,
 }
 
 #[async_trait]
@@ -66,9 +76,13 @@ impl Authority for Acme {
             return Err(refused(format!("it has no profile {profile}")));
         }
         let new = || if profile.is_empty() { NewOrder::new(&names) } else { NewOrder::new(&names).profile(profile) };
-        // A renewal that names its predecessor is exempt from limits. That is refused for another account's certificate.
+        // A renewal that names its predecessor is exempt from limits. That is refused for another account's certificate,
+        // and for one that is replaced already (RFC 9773 section 5).
         let replaced = match identifier(&record.pem.0).filter(|_| record.ask_at.is_some()) {
-            Some(before) => own.new_order(&new().replaces(before)).await.ok(),
+            Some(before) => match own.new_order(&new().replaces(before)).await {
+                Err(error) if http.is_temporary(&error) => return Err(http.explain(error)),
+                outcome => outcome.ok(),
+            },
             None => None,
         };
         let mut order = match replaced {
@@ -150,13 +164,16 @@ impl Authority for Acme {
     async fn revoke(&self, account: &Account<'_>, chain: &str) -> Result<(), AuthorityError> {
         let ((http, own), chain) = (open(account).await?, skep_identity::pem::certificates(chain).map_err(refused)?);
         let Some(certificate) = chain.first() else { return Ok(()) };
-        // An authority may accept the reason `keyCompromise` only in a request that the leaked key has signed.
-        match own.revoke(&RevocationRequest { certificate, reason: Some(RevocationReason::Superseded) }).await {
-            Err(Error::Api(problem))
-                if problem.r#type.as_ref().is_some_and(|kind| kind.ends_with(":alreadyRevoked")) =>
-            {
-                Ok(())
+        let revoke = async |reason| own.revoke(&RevocationRequest { certificate, reason: Some(reason) }).await;
+        // An authority may accept the first reason only in a request that the leaked key has signed.
+        let outcome = match revoke(RevocationReason::KeyCompromise).await {
+            Err(error) if matches!(kind(&error), "badRevocationReason" | "unauthorized") => {
+                revoke(RevocationReason::Superseded).await
             }
+            outcome => outcome,
+        };
+        match outcome {
+            Err(error) if kind(&error) == "alreadyRevoked" => Ok(()),
             outcome => outcome.map_err(|error| http.explain(error)),
         }
     }
@@ -220,27 +237,54 @@ fn refused(why: impl ToString) -> AuthorityError {
     AuthorityError::Refused(why.to_string())
 }
 
+/// The last part of a problem's type (RFC 8555 section 6.7); empty for any other error.
+fn kind(error: &Error) -> &str {
+    let Error::Api(problem) = error else { return "" };
+    problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next()).unwrap_or_default()
+}
+
+/// Seconds or a date (RFC 9110 section 10.2.3). A date counts from the authority's own clock.
+fn retry_after(headers: &HeaderMap, now: jiff::Timestamp) -> Option<Duration> {
+    let date = |name| DateTimeParser::new().parse_timestamp(headers.get(name)?.as_bytes()).ok();
+    match headers.get(RETRY_AFTER)?.to_str().ok()?.parse::<u32>() {
+        Ok(seconds) => Some(Duration::from_secs(seconds.into())),
+        Err(_) => Some(date(RETRY_AFTER)?.duration_since(date(DATE).unwrap_or(now)).try_into().unwrap_or_default()),
+    }
+}
+
 impl Http {
     fn new(settings: &GatewaySettings) -> Result<Self, AuthorityError> {
         let roots = reqwest::Certificate::from_pem_bundle(settings.acme_root.as_bytes()).map_err(refused)?;
         let client = http_client().https_only(true).timeout(REQUEST).tls_certs_merge(roots).build();
         let client = client.map_err(|error| AuthorityError::Unreachable(skep_proto::chain(&error)))?;
-        Ok(Self { client, retry_after: Arc::default() })
+        Ok(Self { client, last: Arc::default() })
+    }
+
+    /// Whether the same request may succeed later.
+    fn is_temporary(&self, error: &Error) -> bool {
+        let is_busy = |last: Answer| last.status.is_server_error() || last.status == StatusCode::TOO_MANY_REQUESTS;
+        lock(&self.last).is_none_or(is_busy) || matches!(kind(error), "rateLimited" | "serverInternal" | "badNonce")
     }
 
     fn explain(&self, error: Error) -> AuthorityError {
-        let Error::Api(problem) = error else {
-            let text = std::iter::successors(Some::<&dyn std::error::Error>(&error), |error| (*error).source()).last();
-            return AuthorityError::Unreachable(text.map(ToString::to_string).unwrap_or_default());
+        let last = *lock(&self.last);
+        let detail = match (&error, last) {
+            (Error::Api(problem), _) => problem.detail.clone().unwrap_or_default(),
+            // A proxy in front of the authority sends no problem document.
+            (_, Some(Answer { status, .. })) if !status.is_success() => format!("it answers {status}"),
+            _ => {
+                let causes = std::iter::successors(Some::<&dyn std::error::Error>(&error), |error| (*error).source());
+                causes.last().map(ToString::to_string).unwrap_or_default()
+            }
         };
-        let detail = problem.detail.unwrap_or_default();
-        match problem.r#type.as_deref().and_then(|kind| kind.rsplit(':').next()) {
-            Some("rateLimited") => AuthorityError::Limited(
-                detail,
-                self.retry_after.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(LIMITED),
-            ),
-            Some("accountDoesNotExist") => AuthorityError::NoAccount,
-            Some("serverInternal" | "badNonce") => AuthorityError::Unreachable(detail),
+        let is_limit = last.is_some_and(|last| last.status == StatusCode::TOO_MANY_REQUESTS);
+        match (kind(&error), last.and_then(|last| last.retry_after)) {
+            ("accountDoesNotExist", _) => AuthorityError::NoAccount,
+            (kind, pause) if is_limit || kind == "rateLimited" => {
+                AuthorityError::Limited(detail, pause.unwrap_or(LIMITED))
+            }
+            (_, Some(pause)) if self.is_temporary(&error) => AuthorityError::Limited(detail, pause),
+            _ if self.is_temporary(&error) || !matches!(error, Error::Api(_)) => AuthorityError::Unreachable(detail),
             _ => AuthorityError::Refused(detail),
         }
     }
@@ -249,15 +293,14 @@ impl Http {
         self,
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> Result<BytesResponse, Box<dyn std::error::Error + Send + Sync>> {
+        *lock(&self.last) = None;
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let answer: http::Response<reqwest::Body> =
             self.client.execute(http::Request::from_parts(head, body).try_into()?).await?.into();
         let (parts, body) = answer.into_parts();
-        let seconds =
-            parts.headers.get(http::header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        *self.retry_after.lock().unwrap_or_else(PoisonError::into_inner) =
-            seconds.map(|seconds| Duration::from_secs(seconds.into()));
+        let retry_after = retry_after(&parts.headers, jiff::Timestamp::now());
+        *lock(&self.last) = Some(Answer { status: parts.status, retry_after });
         Ok(BytesResponse {
             parts,
             body: Box::new(http_body_util::Limited::new(body, MAX_ANSWER).collect().await?.to_bytes()),
@@ -272,5 +315,50 @@ impl HttpClient for Http {
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let sent = self.clone().send(request);
         Box::pin(async { sent.await.map_err(Error::Other) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first two are the examples of RFC 9110 section 10.2.3.
+    #[test]
+    fn a_pause_is_seconds_or_a_date() {
+        let pause = |pairs: &[(&str, &str)]| {
+            let headers = pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
+            retry_after(&headers, "1999-12-31T23:00:00Z".parse().unwrap()).map(|pause| pause.as_secs())
+        };
+        let date = ("retry-after", "Fri, 31 Dec 1999 23:59:59 GMT");
+        assert_eq!(pause(&[("retry-after", "120")]), Some(120));
+        assert_eq!(pause(&[date]), Some(3599));
+        assert_eq!(pause(&[date, ("date", "Wed, 29 Dec 1999 23:59:59 GMT")]), Some(2 * 86_400));
+        assert_eq!(pause(&[date, ("date", "Sat, 01 Jan 2000 00:00:00 GMT")]), Some(0));
+        assert_eq!(pause(&[("retry-after", "soon")]), None);
+    }
+
+    #[test]
+    fn only_a_refusal_of_the_request_itself_is_final() {
+        let judge = |status: u16, kind: &str, seconds: Option<u64>| {
+            let http = Http::new(&GatewaySettings::default()).unwrap();
+            let (status, retry_after) = (StatusCode::from_u16(status).unwrap(), seconds.map(Duration::from_secs));
+            *lock(&http.last) = Some(Answer { status, retry_after });
+            let problem = serde_json::json!({"type": format!("urn:ietf:params:acme:error:{kind}")});
+            let error = if kind.is_empty() {
+                Error::Str("no JSON")
+            } else {
+                Error::Api(serde_json::from_value(problem).unwrap())
+            };
+            let is_temporary = http.is_temporary(&error);
+            match http.explain(error) {
+                AuthorityError::Limited(_, pause) => (is_temporary, Some(pause.as_secs())),
+                _ => (is_temporary, None),
+            }
+        };
+        assert_eq!(judge(409, "alreadyReplaced", None), (false, None));
+        assert_eq!(judge(429, "rateLimited", Some(7)), (true, Some(7)));
+        assert_eq!(judge(429, "", None), (true, Some(3600)));
+        assert_eq!(judge(503, "", Some(9)), (true, Some(9)));
+        assert_eq!(judge(500, "serverInternal", None), (true, None));
     }
 }

@@ -10,7 +10,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper::header::{CONNECTION, HeaderValue};
@@ -25,6 +25,7 @@ use tokio_rustls::TlsAcceptor;
 
 use self::activity::Activity;
 use self::linger::Lingering;
+use crate::table::logins::Logins;
 use crate::{Gateway, request, sys};
 
 /// Bytes of a request's line and headers.
@@ -45,6 +46,8 @@ pub struct Client {
     /// It is a proxy whose `X-Forwarded-*` headers count.
     pub is_trusted: bool,
     pub activity: Activity,
+    /// Set by its first login that signs in a connection.
+    pub logins: OnceLock<Arc<Logins>>,
     socket: RawFd,
 }
 
@@ -87,8 +90,9 @@ async fn serve(gateway: Arc<Gateway>, mut stream: TcpStream, peer: IpAddr, tls: 
     }
     let (is_trusted, header) = (trusts(address), HeaderValue::try_from(address.to_string()).ok()?);
     gateway.admission.enter(address, is_trusted).then_some(())?;
-    let (activity, socket) = (Activity::default(), stream.as_raw_fd());
-    let client = Arc::new(Client { gateway, address, header, is_tls: tls.is_some(), is_trusted, activity, socket });
+    let (activity, logins, socket) = (Activity::default(), OnceLock::new(), stream.as_raw_fd());
+    let client =
+        Arc::new(Client { gateway, address, header, is_tls: tls.is_some(), is_trusted, activity, logins, socket });
     let Some(tls) = tls else {
         // gRPC without TLS begins with the preface of HTTP/2 (RFC 9113 section 3.3).
         let mut first = [0; 4];
@@ -121,7 +125,8 @@ async fn serve_http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
         })
     });
     let stream = TokioIo::new(Lingering::new(stream, Arc::clone(&client)));
-    let connection = http1::Builder::new().max_buf_size(MAX_HEAD).serve_connection(stream, service);
+    let connection =
+        http1::Builder::new().max_buf_size(MAX_HEAD).title_case_headers(true).serve_connection(stream, service);
     tokio::select! {
         biased;
         served = connection.with_upgrades() => served.ok(),

@@ -12,10 +12,11 @@ use tokio::time::timeout;
 
 use super::body::{self, Upload};
 use super::exchange::Exchange;
+use super::headers::has_unknown_coding;
 use super::local_response::LocalResponse;
 use crate::table::counters::Counters;
-use crate::table::task::{AVOID_REFUSING, Lease};
-use crate::table::{Target, socket};
+use crate::table::task::{AVOID_REFUSING, Lease, Task};
+use crate::table::{Target, logins, socket};
 
 /// For one route of a node.
 const MAX_HELD: u32 = 1000;
@@ -39,9 +40,13 @@ pub async fn send(
 ) -> Result<(Response<Incoming>, Lease), LocalResponse> {
     let has_body = !request.body().is_end_stream();
     let is_repeatable = request.method().is_idempotent() && !has_body;
+    let is_login = logins::is_login(request.headers());
     exchange.forward_to(target);
     loop {
         let mut lease = acquire(exchange, target, options.hold, mark, is_repeatable).await?;
+        if is_login {
+            lease.reserve_for(exchange.client.logins.get_or_init(Arc::default));
+        }
         let copy = is_repeatable.then(|| (request.method().clone(), request.uri().clone(), request.headers().clone()));
         let may_repeat = is_repeatable && exchange.retries + 1 < MAX_SENDS;
         let sent = {
@@ -72,7 +77,11 @@ pub async fn send(
             }
         };
         let mut error = match sent {
-            Some(Ok(response)) => return Ok((response, lease)),
+            Some(Ok(response)) if has_unknown_coding(response.headers()) => return Err(LocalResponse::Failed),
+            Some(Ok(response)) => {
+                lease.count_answer();
+                return Ok((response, lease));
+            }
             Some(Err(error)) => Some(error),
             None => None,
         };
@@ -106,7 +115,10 @@ async fn acquire(
         let (chosen, has_tasks) = {
             let members = target.backend.members.load();
             let is_fresh = !exchange.has_failed;
-            let chosen = mark.filter(|_| is_fresh).and_then(|mark| members.find(mark));
+            // A login holds only at its task.
+            let signed_in = exchange.client.logins.get().map(|logins| logins.tasks()).unwrap_or_default();
+            let mut preferred = signed_in.into_iter().map(Task::mark_of).chain(mark);
+            let chosen = if is_fresh { preferred.find_map(|mark| members.find(mark)) } else { None };
             let chosen = chosen.or_else(|| members.choose(is_fresh && members.draws_canary()));
             let is_metered = held.is_some() && members.concurrency > 0 && now - exchange.began < hold / 2;
             let chosen = chosen.filter(|(task, _)| !is_metered || task.in_flight() < RELEASE * members.concurrency);
@@ -116,9 +128,9 @@ async fn acquire(
             if !exchange.has_failed {
                 exchange.is_canary = *is_canary;
             }
-            let (port, earlier) = ((target.route.port, target.route.protocol), target.earlier_port);
-            if let Some(lease) = Arc::clone(task).lease(port, earlier.filter(|_| !is_canary), is_repeatable, now).await
-            {
+            let (port, logins) = ((target.route.port, target.route.protocol), exchange.client.logins.get());
+            let earlier = if *is_canary { None } else { target.earlier_port };
+            if let Some(lease) = Arc::clone(task).lease(port, earlier, is_repeatable, logins, now).await {
                 return Ok(lease);
             }
             exchange.has_failed |= *is_canary && task.should_listen();

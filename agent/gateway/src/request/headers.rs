@@ -3,13 +3,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use hyper::body::Body;
 use hyper::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, HeaderMap, HeaderName, HeaderValue, SERVER, SET_COOKIE, TE,
     TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::http::request::Parts;
 use hyper::http::uri::{Authority, Scheme};
-use hyper::{Response, StatusCode, Uri, Version};
+use hyper::{Method, Response, StatusCode, Uri, Version};
 use skep_proto::model::gateway::NodeGateway;
 use skep_proto::model::route::{Route, TaskProtocol};
 
@@ -84,6 +85,25 @@ pub fn may_upgrade(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(UPGRADE).iter();
     values.next().is_some_and(|list| list.to_str().is_ok_and(|list| !list.split(',').any(is_tunnel)))
         && values.next().is_none()
+}
+
+/// hyper removes the chunks alone, so the receiver could not tell that another transfer coding remains.
+pub fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    codings.next().is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked")) || codings.next().is_some()
+}
+
+/// Tells a task of HTTP/1.1 where the body ends, if the client has not.
+pub fn frame_body(head: &mut Parts, body: &impl Body) {
+    if body.is_end_stream() {
+        // Some servers answer 411 otherwise (RFC 9110 section 8.6).
+        if matches!(head.method, Method::POST | Method::PUT | Method::PATCH) {
+            head.headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
+    } else if body.size_hint().exact().is_none() {
+        // Without this header hyper's client drops the body of a GET whose length is unknown.
+        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
 }
 
 pub fn is_event_stream(headers: &HeaderMap) -> bool {
@@ -179,7 +199,7 @@ pub fn cookie(target: &Target, task: &Task, origin: &Origin) -> HeaderValue {
 
 fn allow_upgrade(headers: &mut HeaderMap, protocol: Option<HeaderValue>) {
     if let Some(protocol) = protocol {
-        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, protocol);
     }
 }

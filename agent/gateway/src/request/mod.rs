@@ -9,6 +9,7 @@ mod guard;
 mod headers;
 mod local_response;
 mod selection;
+mod spelling;
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use hyper::body::{Body, Incoming};
-use hyper::header::{AUTHORIZATION, HeaderValue, SET_COOKIE, TRANSFER_ENCODING};
+use hyper::header::{AUTHORIZATION, SET_COOKIE};
 use hyper::http::request::Parts;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, Response, StatusCode, Uri};
@@ -114,9 +115,11 @@ async fn pass_on(
     headers::to_task(&mut head, client, origin, &first.route, target.route.protocol, upgrade.is_some());
     admission.identify(rule, &mut head.headers);
     filters::set_headers(expanded.as_deref().unwrap_or(own), &mut head.headers);
-    // Without this header hyper's client drops the body of a GET whose length is unknown.
-    if !body.is_end_stream() && body.size_hint().exact().is_none() && target.route.protocol != TaskProtocol::H2c {
-        head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    if target.route.protocol != TaskProtocol::H2c {
+        headers::frame_body(&mut head, &body);
+    }
+    if upgrade.is_some() {
+        Box::pin(spelling::of_websockets(&mut head)).await;
     }
     let request = Request::from_parts(head, Upload::new(body, client, &target.route, max_body));
     let (mut response, mut lease) = match forward::send(&mut exchange, target, &first.route, mark, request).await {
@@ -170,12 +173,7 @@ fn select(
         });
     }
     let host = host.ok_or(LocalResponse::Invalid)?;
-    // hyper removes the chunks alone; a task could not tell that another coding remains.
-    let mut codings = head.headers.get_all(TRANSFER_ENCODING).iter();
-    if codings.next().is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
-        || codings.next().is_some()
-        || head.method == Method::CONNECT
-    {
+    if headers::has_unknown_coding(&head.headers) || head.method == Method::CONNECT {
         return Err(LocalResponse::NotImplemented);
     }
     if client.activity.is_abusive() {
@@ -185,14 +183,19 @@ fn select(
     if let Some(answer) = challenge(table, &host, &path) {
         return Err(LocalResponse::Text(answer));
     }
+    // A base URL that ends in a slash gives `//api/x`. Elsewhere empty segments stay: they may be a part of a key.
+    let finds = |path: &str| table.rule(&host, path).map(Arc::as_ptr);
+    let merged = path::without_empty_segments(&path).filter(|merged| finds(merged) != finds(&path));
+    let path = merged.map_or(path, Cow::Owned);
     let rule = table.rule(&host, &path).ok_or(LocalResponse::NoRoute)?;
-    let is_same = |path: &str| table.rule(&host, path).is_some_and(|other| Arc::ptr_eq(other, rule));
-    // A task that reads the path leniently, or ignores its case, must not find one behind another rule's guards.
+    let is_same = |path: &str| finds(path) == Some(Arc::as_ptr(rule));
+    // A task that reads the path leniently, or ignores its case, must not find one behind another rule's guards, or one
+    // above the prefix that is routed to it.
     let lenient = path::lenient(&path);
     let is_guarded = |path: &str| table.rule(&host, path).is_some_and(|other| other.is_guarded()) && !is_same(path);
     let read = lenient.as_deref().unwrap_or(&path);
-    if lenient.as_deref().is_some_and(|other| !is_same(other))
-        || (!rule.is_guarded()
+    if lenient.as_deref().is_some_and(|other| is_guarded(other) || (path::hides_parent(&path) && !is_same(other)))
+        || ((!rule.is_guarded() || !is_same(read))
             && read.bytes().any(|byte| byte.is_ascii_uppercase())
             && is_guarded(&read.to_ascii_lowercase()))
     {

@@ -3,6 +3,7 @@
 pub mod backend;
 pub mod builder;
 pub mod counters;
+pub mod logins;
 pub mod socket;
 pub mod task;
 

@@ -17,6 +17,7 @@ use skep_proto::model::route::TaskProtocol;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
+use super::logins::Logins;
 use super::socket::Socket;
 use crate::connection::{KEEPALIVE, MAX_HEAD, tls};
 use crate::lock;
@@ -31,6 +32,11 @@ const AVOID_SILENT: Duration = Duration::from_secs(5);
 const FRESH: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(30);
 const MAX_IDLE: usize = 512;
+/// Some servers close each connection after its answer, and do not announce it. One that is still open after this time
+/// shows that its server does not.
+const KEPT_OPEN: Duration = Duration::from_millis(250);
+/// Until that is known, the oldest idle connections stay, so that one of them reaches that age.
+const MAX_IDLE_UNPROVEN: usize = 64;
 /// Requests on one connection of HTTP/2, unless the task allows fewer. Its window holds those of all its streams, so a
 /// client that does not read stalls no other.
 const MAX_STREAMS: usize = 100;
@@ -56,12 +62,15 @@ struct Pool {
     /// The newest is last. One of HTTP/2 stays here while it is used.
     idle: Vec<(Port, Instant, Sender)>,
     avoid_until: Option<Instant>,
+    /// The ports whose server has kept a connection open after an answer.
+    keeping: Vec<Port>,
 }
 
-struct Sender {
+pub(super) struct Sender {
     http: Http,
     /// Set by its [`Socket`].
     is_silent: Arc<AtomicBool>,
+    answers: u8,
 }
 
 enum Http {
@@ -83,6 +92,8 @@ pub struct Lease {
     port: Port,
     sender: Option<Sender>,
     is_counted: bool,
+    /// Where the connection returns to instead of the task's pool, once it has carried a login.
+    logins: Option<Arc<Logins>>,
 }
 
 impl Task {
@@ -92,19 +103,26 @@ impl Task {
     }
 
     /// `None` if the task was withdrawn or accepts no connection. Nothing was sent then. If it refuses `port`, it may
-    /// be an old task that listens on `earlier`.
+    /// be an old task that listens on `earlier`. A connection in `logins` comes first.
     pub async fn lease(
         self: Arc<Self>,
         port: Port,
         earlier: Option<u16>,
         is_repeatable: bool,
+        logins: Option<&Arc<Logins>>,
         now: Instant,
     ) -> Option<Lease> {
         // Count, then check. The control thread withdraws, then reads the count: one of the two sees the other.
         self.in_flight.fetch_add(1, SeqCst);
-        let mut lease = Lease { task: self, port, sender: None, is_counted: true };
+        let mut lease = Lease { task: self, port, sender: None, is_counted: true, logins: None };
         if lease.task.is_withdrawn() {
             return None;
+        }
+        if let Some(mut own) = logins.and_then(|logins| logins.take(lease.task.id, port))
+            && own.becomes_ready().await
+        {
+            (lease.sender, lease.logins) = (Some(own), logins.cloned());
+            return Some(lease);
         }
         lease.sender = lease.task.take_idle(port, is_repeatable, now);
         if lease.sender.is_none() {
@@ -148,7 +166,11 @@ impl Task {
 
     /// Its name in a cookie.
     pub fn mark(&self) -> u64 {
-        self.id.0 as u64
+        Self::mark_of(self.id)
+    }
+
+    pub fn mark_of(id: TaskId) -> u64 {
+        id.0 as u64
     }
 
     pub fn close_idle(&self) {
@@ -156,29 +178,45 @@ impl Task {
     }
 
     fn take_idle(&self, port: Port, is_repeatable: bool, now: Instant) -> Option<Sender> {
-        let idle = &mut lock(&self.pool).idle;
+        let Pool { idle, keeping, .. } = &mut *lock(&self.pool);
+        let has_stayed_open = |(of, since, sender): &(Port, Instant, Sender)| {
+            *of == port && now - *since > KEPT_OPEN && !sender.is_closed()
+        };
+        if !keeping.contains(&port) && idle.iter().any(has_stayed_open) {
+            keeping.push(port);
+        }
+        let is_kept = keeping.contains(&port);
         let at = idle.iter().rposition(|(of, since, sender)| {
             *of == port
                 && match &sender.http {
-                    Http::V1(sender) => sender.is_ready() && (is_repeatable || now - *since < FRESH),
+                    Http::V1(sender) => sender.is_ready() && (is_repeatable || (is_kept && now - *since < FRESH)),
                     Http::V2(sender, streams) => !sender.is_closed() && streams.has_room(),
                 }
         })?;
-        if let (_, since, Sender { http: Http::V2(shared, streams), is_silent }) = &mut idle[at] {
+        if let (_, since, Sender { http: Http::V2(shared, streams), is_silent, .. }) = &mut idle[at] {
             *since = now;
-            return Some(Sender { http: Http::V2(shared.clone(), streams.clone()), is_silent: Arc::clone(is_silent) });
+            return Some(Sender::new(Http::V2(shared.clone(), streams.clone()), is_silent));
         }
         Some(idle.remove(at).2)
     }
 
     fn put_idle(&self, port: Port, sender: Sender) {
-        let idle = &mut lock(&self.pool).idle;
-        if !self.is_withdrawn() && !sender.is_closed() {
-            if idle.len() == MAX_IDLE {
-                idle.remove(0);
-            }
-            idle.push((port, Instant::now(), sender));
+        let Pool { idle, keeping, .. } = &mut *lock(&self.pool);
+        if self.is_withdrawn() || sender.is_closed() {
+            return;
         }
+        if !keeping.contains(&port) {
+            idle.retain(|(.., other)| !other.is_closed());
+            if sender.answers > 1 || matches!(sender.http, Http::V2(..)) {
+                keeping.push(port);
+            } else if idle.iter().filter(|(of, ..)| *of == port).count() >= MAX_IDLE_UNPROVEN {
+                return;
+            }
+        }
+        if idle.len() == MAX_IDLE {
+            idle.remove(0);
+        }
+        idle.push((port, Instant::now(), sender));
     }
 
     async fn connect_or_avoid(self: &Arc<Self>, port: Port, earlier: Option<u16>) -> Option<Sender> {
@@ -205,7 +243,9 @@ impl Task {
         let is_silent = Arc::new(AtomicBool::new(false));
         let stream = Socket::new(stream, Arc::downgrade(self), Arc::clone(&is_silent))?;
         let mut http1 = http1::Builder::new();
-        http1.max_buf_size(2 * MAX_HEAD).max_headers(200);
+        http1.max_buf_size(2 * MAX_HEAD).max_headers(200).title_case_headers(true);
+        // A proxy repairs both (RFC 9112 sections 5.1 and 5.2).
+        http1.allow_spaces_after_header_name_in_responses(true).allow_obsolete_multiline_headers_in_responses(true);
         let http = match protocol {
             TaskProtocol::Http => {
                 let (sender, connection) = http1.handshake(TokioIo::new(stream)).await?;
@@ -231,18 +271,25 @@ impl Task {
                     allowed.store(connection.current_max_send_streams().min(MAX_STREAMS), Relaxed);
                     Pin::new(&mut connection).poll(cx)
                 }));
-                let shared =
-                    Sender { http: Http::V2(sender.clone(), streams.clone()), is_silent: Arc::clone(&is_silent) };
-                self.put_idle((number, protocol), shared);
+                self.put_idle((number, protocol), Sender::new(Http::V2(sender.clone(), streams.clone()), &is_silent));
                 Http::V2(sender, streams)
             }
         };
-        Ok(Sender { http, is_silent })
+        Ok(Sender::new(http, &is_silent))
     }
 }
 
 impl Sender {
-    fn is_closed(&self) -> bool {
+    fn new(http: Http, is_silent: &Arc<AtomicBool>) -> Self {
+        Self { http, is_silent: Arc::clone(is_silent), answers: 0 }
+    }
+
+    async fn becomes_ready(&mut self) -> bool {
+        let Http::V1(sender) = &mut self.http else { return false };
+        matches!(tokio::time::timeout(CONNECT_TIMEOUT, sender.ready()).await, Ok(Ok(())))
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
         match &self.http {
             Http::V1(sender) => sender.is_closed(),
             Http::V2(sender, _) => sender.is_closed(),
@@ -277,6 +324,15 @@ impl Lease {
         }
     }
 
+    /// No other client gets the connection afterwards.
+    pub fn reserve_for(&mut self, logins: &Arc<Logins>) {
+        self.logins = Some(Arc::clone(logins));
+    }
+
+    pub fn count_answer(&mut self) {
+        self.sender.iter_mut().for_each(|sender| sender.answers = sender.answers.saturating_add(1));
+    }
+
     /// Whether the task's host has stopped answering on this connection.
     pub fn is_silent(&self) -> bool {
         self.sender.as_ref().is_some_and(|sender| sender.is_silent.load(Relaxed))
@@ -289,7 +345,10 @@ impl Drop for Lease {
         if !self.is_silent()
             && let Some(sender @ Sender { http: Http::V1(_), .. }) = self.sender.take()
         {
-            self.task.put_idle(self.port, sender);
+            match &self.logins {
+                Some(logins) => logins.put(self.task.id, self.port, sender),
+                None => self.task.put_idle(self.port, sender),
+            }
         }
         self.release_task();
     }

@@ -71,7 +71,7 @@ async fn a_request_is_held_and_reported_until_a_task_listens() {
     node.route(1, "http://a", "");
     node.route(2, "http://b", "hold=0s");
     node.apply().await;
-    assert_has(&node.get("b", "/", "").await, "proxy-status: skep; error=destination_unavailable");
+    assert_has(&node.get("b", "/", "").await, "Proxy-Status: skep; error=destination_unavailable");
     let held = tokio::spawn(send(node.ports[0], "POST / HTTP/1.0\r\nHost: a\r\nContent-Length: 2\r\n\r\nab"));
     while !node.client.next().await.unwrap().iter().any(|usage| usage.held == 1) {}
     node.offer(1, 1);
@@ -111,7 +111,7 @@ async fn a_websocket_outlives_its_gateway_and_holds_back_no_stop() {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket\r\n\r\n";
     outer.write_all(format!("GET / HTTP/1.1\r\nHost: a\r\n{upgrade}").as_bytes()).await.unwrap();
     let mut inner = listener.accept().await.unwrap().0;
-    assert_has(&read_head(&mut inner).await, "upgrade: WebSocket");
+    assert_has(&read_head(&mut inner).await, "Upgrade: WebSocket");
     inner.write_all(format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}").as_bytes()).await.unwrap();
     assert_eq!(status(&read_head(&mut outer).await), 101);
 

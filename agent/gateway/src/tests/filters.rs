@@ -41,8 +41,10 @@ async fn cors_answers_preflights_before_the_guards_and_replaces_the_headers_of_t
     node.serve(2, "http://b", &format!("{cors} basic-auth=missing")).await;
     node.serve(3, "http://c", "cors-origins=*").await;
     let of = |answer: &str| {
-        let lines = answer.lines().filter(|line| line.starts_with("access-control-") || line.starts_with("vary"));
-        let mut lines = Vec::from_iter(lines.map(|line| line.trim_start_matches("access-control-")));
+        let headers = answer.lines().filter_map(|line| line.split_once(": "));
+        let lines = headers.map(|(name, value)| format!("{}: {value}", name.to_lowercase()));
+        let lines = lines.filter(|line| line.starts_with("access-control-") || line.starts_with("vary"));
+        let mut lines = Vec::from_iter(lines.map(|line| line.trim_start_matches("access-control-").to_owned()));
         lines.sort_unstable();
         (status(answer), lines.join("|"))
     };

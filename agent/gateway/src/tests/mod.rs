@@ -1,6 +1,7 @@
 //! The gateway between real sockets on the loopback interface, driven by its client. Its "processes" are tasks.
 
 mod canary;
+mod connections;
 mod continuity;
 mod fairness;
 mod filters;
@@ -8,6 +9,7 @@ mod forward_auth;
 mod guards;
 mod rules;
 mod silence;
+mod traefik;
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
@@ -193,7 +195,8 @@ fn outcome(answer: &str) -> u16 {
 /// The values of a header of the response.
 fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
     let head = answer.lines().take_while(|line| !line.is_empty());
-    head.filter_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).collect()
+    let fields = head.filter_map(|line| line.split_once(": "));
+    fields.filter(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value).collect()
 }
 
 #[track_caller]

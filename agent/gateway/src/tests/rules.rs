@@ -46,12 +46,14 @@ async fn no_spelling_of_a_path_avoids_its_guard() {
     node.serve(1, "http://a", "").await;
     node.serve(2, "http://a/admin", "allow=192.0.2.0/24").await;
     let paths = "/admin //admin /./admin /x/../admin /%61dmin /x/%2e%2e/admin /x/..%2fadmin /x/..;/admin /admin;x \
-                 /x\\..\\admin /x/%2E./admin/ /../admin /admin%2fx http://a/admin /admin%00 /ADMIN //Admin/x";
+                 /x\\..\\admin /x/%2E./admin/ /../admin /admin%2fx http://a/admin /admin%00 /ADMIN //Admin/x /;x/ADMIN";
     for path in paths.split(' ') {
         let answer = node.get("a", path, "X-Forwarded-For: 192.0.2.1\r\n").await;
         assert!([400, 403].contains(&outcome(&answer)), "{path}: {answer}");
     }
     assert_has(&node.get("a", "/x/../p/a%2Fb?q=/../", "").await, "GET /p/a%2Fb?q=/../ ");
+    // The task gets no dots that it could resolve in another way.
+    assert_has(&node.get("a", "//x//..//../admin", "").await, "GET //x/admin ");
     assert_has(&node.get("a", "/%7Euser/%c3%a9", "").await, "GET /%7Euser/%c3%a9 ");
 }
 
@@ -134,12 +136,12 @@ async fn plain_requests_are_redirected_once_there_is_a_certificate() {
     node.serve(2, "http://www.example.com/old", "redirect-to=https://example.com/new/").await;
     let token = "/.well-known/acme-challenge/t0k-en";
     assert_eq!(outcome(&node.get("shop.example.com", token, "").await), 1);
-    assert_has(&node.get("www.example.com", "/old/a?b", "").await, "location: https://example.com/new/a?b\r\n");
-    assert_has(&node.get("www.example.com", "/old", "").await, "location: https://example.com/new/\r\n");
+    assert_has(&node.get("www.example.com", "/old/a?b", "").await, "Location: https://example.com/new/a?b\r\n");
+    assert_has(&node.get("www.example.com", "/old", "").await, "Location: https://example.com/new/\r\n");
 
     node.orders.apply(certificate("shop.example.com", "print"));
     node.apply().await;
-    let location = format!("location: https://shop.example.com:{}/a?b\r\n", node.ports[1]);
+    let location = format!("Location: https://shop.example.com:{}/a?b\r\n", node.ports[1]);
     assert_has(&node.get("shop.example.com", "/a?b", "").await, &location);
     assert!(node.get("shop.example.com", token, "").await.ends_with("\r\n\r\nt0k-en.print"));
 }
@@ -155,7 +157,7 @@ async fn a_password_guards_a_route() {
     for (credentials, expected) in [("bXlOYW1lOm15UGFzc3dvcmQ=", 1), ("bXlOYW1lOg==", 401), ("eDpteVBhc3N3b3Jk", 401)] {
         assert_eq!(outcome(&node.get("a", "/", &format!("Authorization: Basic {credentials}\r\n")).await), expected);
     }
-    assert_has(&node.get("a", "/", "").await, "www-authenticate: Basic");
+    assert_has(&node.get("a", "/", "").await, "Www-Authenticate: Basic");
 }
 
 #[tokio::test]
@@ -164,13 +166,13 @@ async fn a_session_keeps_its_task_while_that_serves() {
     node.start(1, 2).await;
     node.serve(1, "http://a", "sticky=true").await;
     let first = node.get("a", "/", "").await;
-    let cookie = format!("Cookie: x=y; {}\r\n", first.split("set-cookie: ").nth(1).unwrap().split(';').next().unwrap());
+    let cookie = format!("Cookie: x=y; {}\r\n", first.split("Set-Cookie: ").nth(1).unwrap().split(';').next().unwrap());
     for _ in 0..20 {
         assert_eq!(outcome(&node.get("a", "/", &cookie).await), outcome(&first));
     }
     node.withdraw(outcome(&first) as u8).await;
     let next = node.get("a", "/", &cookie).await;
-    assert_eq!((outcome(&next), next.contains("set-cookie")), (3 - outcome(&first), true));
+    assert_eq!((outcome(&next), next.contains("Set-Cookie")), (3 - outcome(&first), true));
 }
 
 #[tokio::test]

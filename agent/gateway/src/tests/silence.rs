@@ -33,7 +33,10 @@ impl Host {
             }
         });
         node.apply().await;
-        assert_eq!(outcome(&send(node.ports[0], GET).await), 1);
+        // The second answer on a connection shows that a POST can use it.
+        for _ in 0..2 {
+            assert_eq!(outcome(&send(node.ports[0], GET).await), 1);
+        }
         host.set_deaf(true);
         (node, host)
     }

@@ -16,6 +16,9 @@ use crate::store::State;
 /// Minutes after each failure in a row. The other challenge is tried at once. No hour has more than the five failed
 /// validations that Let's Encrypt allows.
 const PAUSES: [u64; 9] = [0, 1, 5, 15, 45, 60, 120, 240, 360];
+/// After about a week of failures there is one attempt a day. Let's Encrypt forgives one failed validation a day, and
+/// pauses a name that keeps failing more often.
+const DAILY_AFTER: u32 = 36;
 const SHORT_LIFE: Duration = Duration::from_secs(10 * 24 * 3600);
 /// Between two lookups of a host whose order has failed.
 pub const LOOKUP: Duration = Duration::from_secs(30);
@@ -148,7 +151,9 @@ pub fn failed(
     let settings = fingerprint(settings);
     let before = record.failure.take().filter(|failure| failure.settings == settings);
     let (count, since) = before.map_or((0, now), |failure| (failure.count, failure.since));
-    let pause = Duration::from_secs(60 * PAUSES[(count as usize).min(PAUSES.len() - 1)]);
+    let is_hopeless = count >= DAILY_AFTER && matches!(error, AuthorityError::NotValidated(_));
+    let minutes = if is_hopeless { 24 * 60 } else { PAUSES[(count as usize).min(PAUSES.len() - 1)] };
+    let pause = Duration::from_secs(60 * minutes);
     let limit = if let AuthorityError::Limited(_, time) = error { Some(*time) } else { None };
     // An order whose answer was lost may have its certificate already.
     record.order.take_if(|_| {

@@ -31,6 +31,15 @@ pub fn has_dot_segment(path: &str) -> bool {
     path.split('/').any(|segment| matches!(&*segment.replace("%2e", ".").replace("%2E", "."), "." | ".."))
 }
 
+/// With one slash in place of each run of them; `None` if there is no such run.
+pub fn without_empty_segments(path: &str) -> Option<String> {
+    path.contains("//").then(|| {
+        let mut merged = Vec::from_iter(path.chars());
+        merged.dedup_by(|next, last| (*last, *next) == ('/', '/'));
+        merged.into_iter().collect()
+    })
+}
+
 /// A normalised path as a lenient server may read it: with escaped and backward slashes as separators, and without
 /// empty segments and parameters. `None` if there is no difference.
 pub fn lenient(path: &str) -> Option<String> {

@@ -1,0 +1,51 @@
+//! Connections to tasks that belong to one connection of a client.
+//!
+//! NTLM and Negotiate sign in the connection instead of the request (RFC 4559 section 6). Another client that got such a
+//! connection would be signed in too. So it stays with its client's connection, and closes with it.
+
+use std::sync::Mutex;
+
+use hyper::HeaderMap;
+use hyper::header::AUTHORIZATION;
+use skep_proto::model::TaskId;
+
+use super::task::{Port, Sender};
+use crate::lock;
+
+const SCHEMES: [&str; 3] = ["NTLM", "Negotiate", "Kerberos"];
+/// A client of HTTP/2 needs one for each request that it has open.
+const MAX_CONNECTIONS: usize = 16;
+
+/// The idle ones, the newest last.
+#[derive(Default)]
+pub struct Logins(Mutex<Vec<(TaskId, Port, Sender)>>);
+
+/// Whether a request has a credential that signs in its connection.
+pub fn is_login(headers: &HeaderMap) -> bool {
+    headers.get_all(AUTHORIZATION).iter().any(|value| {
+        let scheme = value.as_bytes().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        SCHEMES.iter().any(|known| scheme.eq_ignore_ascii_case(known.as_bytes()))
+    })
+}
+
+impl Logins {
+    /// The tasks to which it has a connection, the newest first.
+    pub fn tasks(&self) -> Vec<TaskId> {
+        lock(&self.0).iter().rev().map(|(task, ..)| *task).collect()
+    }
+
+    pub(super) fn take(&self, task: TaskId, port: Port) -> Option<Sender> {
+        let mut idle = lock(&self.0);
+        let at = idle.iter().rposition(|(of, own, _)| (*of, *own) == (task, port))?;
+        Some(idle.remove(at).2)
+    }
+
+    pub(super) fn put(&self, task: TaskId, port: Port, sender: Sender) {
+        let mut idle = lock(&self.0);
+        idle.retain(|(.., other)| !other.is_closed());
+        if idle.len() == MAX_CONNECTIONS {
+            idle.remove(0);
+        }
+        idle.push((task, port, sender));
+    }
+}
