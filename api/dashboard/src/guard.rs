@@ -10,9 +10,10 @@ use http::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use skep_backend::ControlError;
 use skep_operations::access::{self, Credential};
 
-use crate::routes::html;
+use crate::routes::{failed, html};
 use crate::session::{self, Session};
 use crate::view::messages;
 use crate::{App, Transport};
@@ -41,10 +42,18 @@ pub async fn check(State(app): State<App>, mut request: Request, next: Next) -> 
         html(StatusCode::FORBIDDEN, &messages::error("Refused", text)).into_response()
     } else if is_public(request.uri().path()) {
         next.run(request).await
+    } else if let Err(error) = confirm(&app).await {
+        failed(&error)
     } else {
         match find_session(&app, headers, proof.as_deref()).await {
             Some((session, credential)) => {
                 request.extensions_mut().insert(session);
+                let credential =
+                    if app.transport == Transport::Loopback { credential.without_leader() } else { credential };
+                let request = request.map(|body| match body.is_end_stream() {
+                    true => body,
+                    false => Body::from_stream(credential.clone().limit(body.into_data_stream())),
+                });
                 next.run(request).await.map(|body| match body.size_hint().exact() {
                     Some(_) => body,
                     None => Body::from_stream(credential.limit(body.into_data_stream())),
@@ -57,6 +66,14 @@ pub async fn check(State(app): State<App>, mut request: Request, next: Next) -> 
         }
     };
     with_headers(response)
+}
+
+/// The node's own socket, through which `skep dashboard` comes, needs no leader.
+async fn confirm(app: &App) -> Result<(), ControlError> {
+    match app.transport {
+        Transport::Loopback => Ok(()),
+        Transport::Tls => access::confirmed_state(&*app.observer.backend().control()?).await.map(drop),
+    }
 }
 
 fn with_headers(mut response: Response) -> Response {

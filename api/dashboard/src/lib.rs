@@ -27,8 +27,10 @@ use http::header::HOST;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use skep_observe::observer::Observer;
+use skep_observe::overview::Audience;
 use skep_proto::model::{ServiceId, Timestamp};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tower::ServiceExt;
 
 use live::Pages;
 use routes::terminal::Terminals;
@@ -130,10 +132,17 @@ impl Dashboard {
 
     fn router(&self, transport: Transport) -> Router {
         let app = App { observer: self.observer.clone(), shared: self.shared.clone(), transport };
-        routes::pages()
-            .layer(axum::middleware::from_fn_with_state(app.clone(), guard::check))
+        let [of_admins, of_viewers] = [Audience::Admins, Audience::Viewers].map(|audience| {
+            routes::pages().with_state(App { observer: self.observer.for_audience(audience), ..app.clone() })
+        });
+        let by_role = move |request: axum::extract::Request| {
+            let role = request.extensions().get::<session::Session>().map(|session| session.role);
+            if role.map(Audience::from) == Some(Audience::Admins) { of_admins } else { of_viewers }.oneshot(request)
+        };
+        Router::new()
+            .fallback(by_role)
+            .layer(axum::middleware::from_fn_with_state(app, guard::check))
             .layer(DefaultBodyLimit::max(MAX_REQUEST))
-            .with_state(app)
     }
 }
 

@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use http::header::CONTENT_LENGTH;
 use http::{Method, Uri};
+use skep_observe::overview::Audience;
 use tower::ServiceExt;
 
 use self::mask::Mask;
@@ -75,8 +76,9 @@ const PS_OPTIONS: [&str; 9] = ["", "-e", "-f", "-ef", "-A", "ax", "aux", "auxw",
 
 /// The routes of `inner` that a viewer may use.
 pub fn read_only(inner: Router) -> Router {
-    Router::new().fallback(move |request: Request| {
+    Router::new().fallback(move |mut request: Request| {
         let inner = inner.clone();
+        request.extensions_mut().insert(Audience::Viewers);
         async move {
             let answer = match admit(request.method(), request.uri()) {
                 Ok(answer) => answer,

@@ -9,7 +9,7 @@ use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_io::task::boxed;
 use skep_operations::Backend;
-use skep_operations::access::{Credential, Token, find_token, is_token};
+use skep_operations::access::{Credential, Token, confirmed_state, find_token, is_token};
 use skep_proto::model::Timestamp;
 use skep_proto::model::kube::token::ISSUER;
 use skep_proto::model::role::Role;
@@ -85,6 +85,10 @@ impl Api {
             Ok(found) => found,
             Err(refusal) => return refusal.response(),
         };
+        let request = request.map(|body| match body.is_end_stream() {
+            true => body,
+            false => Body::from_stream(credential.clone().limit(body.into_data_stream())),
+        });
         let mut call = Call { account, ..Call::new(user, request) };
         tracing::debug!(user = call.user.name, method = %call.method, path = call.path, "a request to the Kubernetes API");
         let mut response = self.answer(&mut call, &credential).await.unwrap_or_else(|refusal| refusal.response());
@@ -136,7 +140,7 @@ impl Api {
                 Credential::new(&self.backend, state, &[&user.path(), &access::setting_path()], user.expires);
             Some((user, None, credential))
         };
-        if let Some(found) = find(World(control.state())) {
+        if let Some(found) = find(World(confirmed_state(&*control).await?)) {
             return Ok(found);
         }
         if !is_token(token) && token::signed(&World(control.state()), token, now).is_none() {

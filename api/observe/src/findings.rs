@@ -1,6 +1,7 @@
 //! What is wrong in the cluster, why, and what to do: a pure function of its state. The dashboard, `skep doctor`,
 //! `skep top`, the metrics and webhooks have the same findings.
 
+pub(crate) mod alerts;
 mod backups;
 mod deletions;
 mod dependencies;
@@ -14,6 +15,7 @@ mod left_behind;
 mod limits;
 mod nodes;
 mod outage;
+mod ownership;
 mod placement;
 mod ports;
 mod protection;
@@ -66,6 +68,8 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(limits::find(overview));
     found.extend(releases::find(overview));
     found.extend(repositories::find(overview));
+    found.extend(ownership::find(overview));
+    found.extend(alerts::find(overview));
     found.extend(settings::find(overview));
     found.extend(split::find(overview));
     found.extend(left_behind::find(overview));

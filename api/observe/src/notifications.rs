@@ -21,6 +21,9 @@ use skep_backend::{ControlError, ControlPlane};
 pub const SETTLED: Duration = Duration::from_secs(30);
 /// Findings in the text of one message.
 const LISTED: usize = 10;
+/// Of a line of that text, and of all lines, in units of UTF-16. Discord refuses more than 2,000.
+const LINE: usize = 500;
+const TEXT: usize = 1900;
 const NAME: usize = 63;
 /// Shortest time between two regular messages, in seconds.
 const MIN_PERIOD: u64 = 10;
@@ -42,7 +45,7 @@ pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) 
             "regular messages are at least {MIN_PERIOD} s apart, not {every} s"
         )));
     }
-    let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every };
+    let webhook = Webhook { url: url.to_owned(), open: BTreeMap::new(), every, undelivered: None };
     control.put_document(Draft::create("", name, &webhook).into_document()).await.map(drop).map_err(|error| match error
     {
         ControlError::NameConflict(_) => ControlError::NameConflict(format!("a webhook {name} exists already")),
@@ -130,10 +133,12 @@ pub fn next(webhook: &Webhook, settled: &Settled, others: usize) -> Option<(Valu
 fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Value {
     let headlines = Vec::from_iter(new.iter().map(|finding| finding.headline()));
     let resolved = Vec::from_iter(over.values().cloned());
-    let listed = |word: &str, list: &[String]| {
-        let mut lines: Vec<String> = list.iter().take(LISTED).map(|problem| format!("{word}: {problem}")).collect();
-        if list.len() > LISTED {
-            lines.push(format!("{word}: {} more", list.len() - LISTED));
+    let mut room = TEXT;
+    let mut listed = |word: &str, list: &[String]| {
+        let fits = |line: &String| room.checked_sub(line.encode_utf16().count() + 1).map(|rest| room = rest).is_some();
+        let mut lines = Vec::from_iter(list.iter().take(LISTED).map(|text| line(word, text)).take_while(fits));
+        if list.len() > lines.len() {
+            lines.push(format!("{word}: {} more", list.len() - lines.len()));
         }
         lines
     };
@@ -151,6 +156,23 @@ fn message(new: &[&Finding], over: &BTreeMap<String, String>, open: usize) -> Va
         "text": text, "content": text, "problems": problems, "resolved": resolved, "open": open,
         "findings": findings, "resolved_keys": Vec::from_iter(over.keys()),
     })
+}
+
+/// A long one loses its middle, since its end has the code.
+fn line(word: &str, text: &str) -> String {
+    let all = Vec::from_iter(text.chars());
+    if all.len() <= LINE {
+        return format!("{word}: {text}");
+    }
+    let (start, end) = (String::from_iter(&all[..LINE - 100]), String::from_iter(&all[all.len() - 100..]));
+    format!("{word}: {start} … {end}")
+}
+
+/// What a receiver gets that has refused the message itself, so that this blocks no later one.
+pub fn shortened(message: &Value) -> Value {
+    let [new, over] = ["problems", "resolved"].map(|key| message[key].as_array().map_or(0, Vec::len));
+    let open = message["open"].as_u64().and_then(|open| usize::try_from(open).ok()).unwrap_or(0);
+    notice(&format!("Problems: {new} new, {over} resolved, {open} open. `skep doctor` shows them."), open)
 }
 
 /// The regular message, for a receiver that raises an alarm when it stays away.
@@ -182,7 +204,7 @@ mod tests {
 
     /// The texts that a webhook gets, with findings every ten seconds.
     fn texts(seen: &[&[Finding]]) -> Vec<String> {
-        let mut webhook = Webhook { url: "https://x/".into(), open: BTreeMap::new(), every: 0 };
+        let mut webhook = Webhook { url: "https://x/".into(), open: BTreeMap::new(), every: 0, undelivered: None };
         let (mut memory, mut texts) = (Memory::default(), Vec::new());
         for (i, findings) in seen.iter().enumerate() {
             let settled = memory.see(findings, Timestamp(1_000_000 + i as u64 * 10_000));
@@ -223,10 +245,24 @@ mod tests {
         assert!(found[0].lines().count() == 11 && found[0].ends_with("Problem: 2 more"), "{}", found[0]);
     }
 
+    /// Discord's documentation of "Execute Webhook": `content` has up to 2,000 characters.
+    #[test]
+    fn the_text_of_a_message_fits_discord() {
+        for (count, length) in [(1, 9000), (8, 400), (1000, 3)] {
+            let long = |i| Finding { problem: "😀".repeat(length), ..finding(&format!("s{i}")) };
+            let all = Vec::from_iter((0..count).map(long));
+            let over = all.iter().map(|finding| (finding.key(), finding.problem.clone())).collect();
+            let message = message(&Vec::from_iter(&all), &over, 0);
+            let text = message["content"].as_str().unwrap();
+            assert!(text.encode_utf16().count() <= 2000 && text.contains("[ServiceCrashing]"), "{text}");
+            assert_eq!(message["problems"].as_array().unwrap().len(), count);
+        }
+    }
+
     #[test]
     fn a_message_has_codes_and_continues_what_a_release_without_them_has_reported() {
         let open = ["db", "old"].map(|name| (format!("finding-service-{name}"), format!("{name} has failed")));
-        let webhook = Webhook { url: "https://x/".into(), open: open.into(), every: 0 };
+        let webhook = Webhook { url: "https://x/".into(), open: open.into(), every: 0, undelivered: None };
         let (mut memory, found) = (Memory::default(), [finding("db"), finding("web")]);
         memory.see(&found, Timestamp(0));
         let (message, _) = next(&webhook, &memory.see(&found, Timestamp(0).after(SETTLED)), 0).unwrap();

@@ -4,8 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use reqwest::StatusCode;
+use serde_json::Value;
 use skep_backend::ControlPlane;
 use skep_operations::Backend;
+use skep_proto::model::document::records::Undelivered;
 use skep_proto::model::finding::Finding;
 use skep_proto::model::{Document, DocumentId, Timestamp};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -13,12 +17,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::findings;
 use crate::notifications::{self, Memory, Webhook};
-use crate::overview::Overview;
+use crate::overview::{Audience, Overview};
 
 /// Time between two looks at the cluster.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Time limit of a message.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The answers that are about a message's content or size. A filter in front of a receiver answers 403.
+const REFUSALS: [StatusCode; 4] =
+    [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::PAYLOAD_TOO_LARGE, StatusCode::UNPROCESSABLE_ENTITY];
 
 type Webhooks = [(Arc<Document>, Webhook)];
 
@@ -39,7 +47,7 @@ pub async fn run(backend: Backend, stop: CancellationToken) {
             }
             let (now, managers) = ((backend.clock)(), control.managers().await);
             let leader = managers.iter().find_map(|(id, manager)| manager.leader.then_some(*id));
-            let overview = || Overview::after(before.as_ref(), &*control.state(), &managers);
+            let overview = || Overview::after(before.as_ref(), &*control.state(), &managers, Audience::Viewers);
             // Without a leader the state is outdated, so that nothing else is known.
             let lost = if leader.is_none() { findings::find_managers(&overview()) } else { None };
             leaderless.report(&webhooks, lost, now).await;
@@ -67,23 +75,33 @@ struct Leading {
 impl Leading {
     async fn report(&mut self, control: &dyn ControlPlane, webhooks: &Webhooks, found: &[Finding], now: Timestamp) {
         let settled = self.memory.see(found, now);
-        for (document, webhook) in webhooks {
+        let (settled, alive) = (&settled, &self.alive);
+        // Side by side, so that one that hangs delays no other.
+        let reports = webhooks.iter().map(|(document, webhook)| async move {
             // Sends first: a message that arrives twice is better than one that never does.
-            if let Some((message, reported)) = notifications::next(webhook, &settled, 0)
-                && deliver(document, webhook, &message).await
-                && let Err(error) = notifications::store(control, document, &reported).await
-            {
-                tracing::warn!(webhook = document.name(), %error, "a notification may be sent again");
+            if let Some((message, reported)) = notifications::next(webhook, settled, 0) {
+                let next = match deliver(document, webhook, &message).await {
+                    Ok(()) => Webhook { undelivered: None, ..reported },
+                    Err(error) => {
+                        let undelivered = webhook.undelivered.clone().or(Some(Undelivered { since: now, error }));
+                        Webhook { undelivered, ..webhook.clone() }
+                    }
+                };
+                if next != *webhook
+                    && let Err(error) = notifications::store(control, document, &next).await
+                {
+                    tracing::warn!(webhook = document.name(), %error, "a notification may be sent again");
+                }
             }
             // Rather early than late, since the receiver waits for it.
             let is_due = |last: &Instant| last.elapsed() + INTERVAL > Duration::from_secs(webhook.every);
-            if webhook.every > 0
-                && self.alive.get(&document.id).is_none_or(is_due)
-                && deliver(document, webhook, &notifications::alive(settled.present.len())).await
-            {
-                self.alive.insert(document.id, Instant::now());
-            }
-        }
+            let is_sent = webhook.every > 0
+                && alive.get(&document.id).is_none_or(is_due)
+                && deliver(document, webhook, &notifications::alive(settled.present.len())).await.is_ok();
+            is_sent.then(|| (document.id, Instant::now()))
+        });
+        let sent = join_all(reports).await;
+        self.alive.extend(sent.into_iter().flatten());
     }
 }
 
@@ -101,23 +119,34 @@ impl Leaderless {
             let open = self.open.entry(document.id).or_default();
             let own = Webhook { open: open.clone(), ..stored.clone() };
             let Some((message, reported)) = notifications::next(&own, &settled, stored.open.len()) else { continue };
-            if deliver(document, stored, &message).await {
+            if deliver(document, stored, &message).await.is_ok() {
                 *open = reported.open;
             }
         }
     }
 }
 
-async fn deliver(document: &Document, webhook: &Webhook, message: &serde_json::Value) -> bool {
-    let sent = send(&webhook.url, message).await;
-    if let Err(error) = &sent {
-        tracing::warn!(webhook = document.name(), error, "a notification was not delivered; it is sent again");
+/// A receiver that refuses the message gets a short one in its place.
+async fn deliver(document: &Document, webhook: &Webhook, message: &Value) -> Result<(), String> {
+    let mut answer = post(&webhook.url, message).await;
+    if answer.as_ref().is_ok_and(|status| REFUSALS.contains(status)) {
+        answer = post(&webhook.url, &notifications::shortened(message)).await;
     }
-    sent.is_ok()
+    answer.and_then(judge).inspect_err(|error| {
+        tracing::warn!(webhook = document.name(), error, "a notification was not delivered; it is sent again");
+    })
 }
 
 /// POST of a message. The error does not name the address, which may contain a secret.
-pub async fn send(url: &str, message: &serde_json::Value) -> Result<(), String> {
+pub async fn send(url: &str, message: &Value) -> Result<(), String> {
+    post(url, message).await.and_then(judge)
+}
+
+fn judge(status: StatusCode) -> Result<(), String> {
+    if status.is_success() { Ok(()) } else { Err(format!("the server answered {status}")) }
+}
+
+async fn post(url: &str, message: &Value) -> Result<StatusCode, String> {
     let client = reqwest::Client::builder()
         .timeout(TIMEOUT)
         .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
@@ -125,6 +154,5 @@ pub async fn send(url: &str, message: &serde_json::Value) -> Result<(), String> 
         .build()
         .map_err(|error| error.without_url().to_string())?;
     let request = client.post(url).header("content-type", "application/json").body(message.to_string());
-    let answer = request.send().await.map_err(|error| skep_proto::chain(&error.without_url()))?;
-    if answer.status().is_success() { Ok(()) } else { Err(format!("the server answered {}", answer.status())) }
+    Ok(request.send().await.map_err(|error| skep_proto::chain(&error.without_url()))?.status())
 }

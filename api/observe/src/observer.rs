@@ -18,7 +18,7 @@ pub use self::loads::{Loads, newest_loads};
 use self::outputs::OutputReader;
 use crate::findings;
 use crate::history::{self, Entry};
-use crate::overview::Overview;
+use crate::overview::{Audience, Overview};
 use skep_backend::events::Event;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::Backend;
@@ -63,20 +63,33 @@ impl Snapshot {
 #[derive(Clone)]
 pub struct Observer {
     backend: Backend,
+    audience: Audience,
     inner: Arc<Inner>,
 }
 
+type Latest = tokio::sync::Mutex<Option<(Arc<Snapshot>, Timestamp)>>;
+
 #[derive(Default)]
 struct Inner {
-    /// With the time when it was finished. Held while one is made, so that readers that come together share it.
-    latest: tokio::sync::Mutex<Option<(Arc<Snapshot>, Timestamp)>>,
+    /// For each audience, with the time when it was finished. Held while one is made, so that readers that come together
+    /// share it.
+    latest: [Latest; 2],
     outputs: OutputReader,
     loads: LoadReader,
 }
 
 impl Observer {
     pub fn new(backend: Backend) -> Self {
-        Self { backend, inner: Arc::default() }
+        Self { backend, audience: Audience::Admins, inner: Arc::default() }
+    }
+
+    #[must_use]
+    pub fn for_audience(&self, audience: Audience) -> Self {
+        Self { audience, ..self.clone() }
+    }
+
+    pub fn audience(&self) -> Audience {
+        self.audience
     }
 
     pub fn backend(&self) -> &Backend {
@@ -96,7 +109,7 @@ impl Observer {
         let control = self.backend.control()?;
         // Neither making a snapshot nor waiting for it adds to its age, or each reader would repeat a slow one.
         let asked_at = (self.backend.clock)();
-        let mut latest = self.inner.latest.lock().await;
+        let mut latest = self.inner.latest[self.audience as usize].lock().await;
         let state = control.state();
         let now = (self.backend.clock)();
         if let Some((latest, finished_at)) = &*latest
@@ -105,7 +118,8 @@ impl Observer {
             return Ok(latest.clone());
         }
         let managers = control.managers().await;
-        let mut overview = Overview::after(latest.as_ref().map(|(latest, _)| &latest.overview), &*state, &managers);
+        let mut overview =
+            Overview::after(latest.as_ref().map(|(latest, _)| &latest.overview), &*state, &managers, self.audience);
         overview.routes = routes(&*control).await;
         self.inner.outputs.start(&self.backend, &overview);
         self.inner.loads.start(&self.backend, &overview);

@@ -19,6 +19,7 @@ use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::node::NodeState;
+use skep_proto::model::role::Role;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::standby::{Lag, Standby};
@@ -35,6 +36,20 @@ pub use slots::{Slot, is_live, place_of};
 pub use tasks::Tasks;
 
 const ANNOTATED: [&str; 3] = ["persistentvolumeclaims/", "statefulsets.apps/", "ingresses.networking.k8s.io/"];
+
+/// Who reads an overview, and all that is made of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Audience {
+    Admins,
+    /// Also operators and webhooks. They get the codes of failures, but not their free text.
+    Viewers,
+}
+
+impl From<Role> for Audience {
+    fn from(role: Role) -> Self {
+        if role == Role::Admin { Self::Admins } else { Self::Viewers }
+    }
+}
 
 /// The condition of a task or service, in the order of attention that it needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -115,6 +130,9 @@ pub struct Overview {
     pub documents: DocumentChecks,
     /// The last release of each stack.
     pub releases: BTreeMap<String, (Meta, Release)>,
+    /// The webhooks that do not get their messages, by the path of their document.
+    pub undelivered: Vec<(String, skep_proto::model::document::records::Undelivered)>,
+    pub conflicts: Vec<skep_backend::ownership::Conflict>,
     /// The followed stacks, each with the time of its last change.
     pub follows: Vec<(String, Timestamp, skep_proto::model::follow::Follow)>,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
@@ -260,11 +278,17 @@ fn natural(name: &str) -> (String, u64) {
 
 impl Overview {
     pub fn new(state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
-        Self::after(None, state, managers)
+        Self::after(None, state, managers, Audience::Admins)
     }
 
-    /// The same, without reading the tasks and documents again that have not changed since `earlier`.
-    pub fn after(earlier: Option<&Self>, state: &dyn ClusterState, managers: &BTreeMap<NodeId, ManagerStatus>) -> Self {
+    /// The same, without reading the tasks and documents again that have not changed since `earlier`, which had the same
+    /// audience.
+    pub fn after(
+        earlier: Option<&Self>,
+        state: &dyn ClusterState,
+        managers: &BTreeMap<NodeId, ManagerStatus>,
+        audience: Audience,
+    ) -> Self {
         let now = state.now();
         let mut nodes: Vec<NodeOverview> = state
             .nodes()
@@ -273,7 +297,7 @@ impl Overview {
             .collect();
         nodes.sort_by_cached_key(|n| (!n.is_manager(), natural(n.name()), n.node.id));
         let positions: HashMap<NodeId, usize> = nodes.iter().enumerate().map(|(i, n)| (n.node.id, i)).collect();
-        let mut services = read_services(earlier, state, &positions);
+        let mut services = read_services(earlier, state, &positions, audience);
         for service in &services {
             let live = service.slots.iter().filter(|slot| slot.is_live);
             live.filter_map(|slot| slot.node).for_each(|node| nodes[node].tasks += 1);
@@ -318,7 +342,9 @@ impl Overview {
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             ingress_routes: state.documents(&Kind::Routes.prefix()),
-            releases: crate::findings::releases::last(state),
+            releases: crate::findings::releases::last(state, audience),
+            undelivered: crate::findings::alerts::undelivered(state),
+            conflicts: skep_backend::ownership::conflicts(state),
             follows: crate::findings::repositories::stored(state),
             backup_targets: state.cluster().iter().flat_map(|cluster| &cluster.backup_targets).map(node_of).collect(),
             restored_at: state.document(&restored_path()).map(|mark| mark.meta.created_at),
@@ -366,6 +392,7 @@ fn read_services(
     earlier: Option<&Overview>,
     state: &dyn ClusterState,
     positions: &HashMap<NodeId, usize>,
+    audience: Audience,
 ) -> Vec<ServiceOverview> {
     let known = earlier.iter().flat_map(|earlier| &earlier.services);
     let known: HashMap<_, _> = known.map(|known| (known.service.id, known)).collect();
@@ -373,7 +400,8 @@ fn read_services(
     let read = |service: Arc<Service>| {
         let counts = state.task_counts(service.id);
         let known = known.get(&service.id).filter(|known| known.tasks.is_current(state, service.id));
-        let tasks = known.map_or_else(|| Arc::new(Tasks::read(state, service.id)), |known| known.tasks.clone());
+        let tasks =
+            known.map_or_else(|| Arc::new(Tasks::read(state, service.id, audience)), |known| known.tasks.clone());
         let is_settled = made_at.is_some_and(|made_at| slots::is_settled(&tasks, made_at));
         let slots = match known.filter(|known| is_settled && known.counts == counts) {
             Some(known) => known.slots.clone(),
@@ -459,7 +487,8 @@ mod tests {
         let mut earlier = world.overview();
         // The services whose tasks were read again, and those whose slots were made again.
         let mut next = |world: &Sample| {
-            let (next, fresh) = (Overview::after(Some(&earlier), &world.state(), &BTreeMap::new()), world.overview());
+            let (next, fresh) =
+                (Overview::after(Some(&earlier), &world.state(), &BTreeMap::new(), Audience::Admins), world.overview());
             let shown = |overview: &Overview| {
                 let of = |one: &ServiceOverview| (one.tasks.to_vec(), one.slots.clone(), one.condition);
                 overview.services.iter().map(of).collect::<Vec<_>>()

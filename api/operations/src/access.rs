@@ -4,6 +4,9 @@
 
 mod credential;
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -23,6 +26,8 @@ const PREFIX: &str = "skt_";
 const LIMITED: &str = "limited:";
 /// Longest name of a token.
 const NAME: usize = 63;
+/// How long a manager judges credentials by its own state without having confirmed it with the leader.
+const LEASE: Duration = Duration::from_secs(10);
 
 /// A token without its secret part.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +85,7 @@ pub async fn create_token(
 
 /// The tokens, by name. One that cannot be read opens nothing, and is a finding.
 pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
-    let read = |document: &std::sync::Arc<Document>| {
+    let read = |document: &Arc<Document>| {
         let stored: TokenRecord = document.read().ok()?;
         let name = document.name().to_owned();
         Some(Token {
@@ -100,6 +105,14 @@ pub async fn remove_token(control: &dyn ControlPlane, name: &str) -> Result<(), 
     let found = control.current_state().await?.document(&Kind::Token.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "token", reference: name.to_owned() })?;
     control.remove_document(found.id, Version(0)).await
+}
+
+/// The state by which credentials are judged. A manager that is cut off would not know that one was revoked.
+///
+/// # Errors
+/// When the manager has had no contact with a leader for too long.
+pub async fn confirmed_state(control: &dyn ControlPlane) -> Result<Arc<dyn ClusterState>, ControlError> {
+    control.recent_state(LEASE).await
 }
 
 /// Whether a text has the form of a token.

@@ -4,13 +4,15 @@
 //!
 //! Specs are taken apart without `..`, so that a new field needs a decision here.
 
+#[cfg(test)]
+mod neighbours;
 mod rights;
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use skep_backend::ownership::{Claim, Owners};
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::labels::CONTAINER_NAME_LABEL;
@@ -19,18 +21,13 @@ use skep_proto::model::protection::is_name;
 use skep_proto::model::sent_files::{SentFiles, is_image_of};
 use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::stack::rights::{Right, RightKind as Kind, Rights};
-use skep_proto::model::{
-    Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, Node, ServiceSpec, TaskSpec, route,
-};
+use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
 use skep_proto::reference::{Parts, full_image, without_digest};
 use skep_proto::settings::{self, Setting, mistakes};
 
-use crate::admission::hosts::Hosts;
 use crate::change::{Change, Object};
 use crate::{Request, StackError, observe};
 
-/// Any other port may be that of a server on the nodes, whose connections it would take.
-const PORTS: RangeInclusive<u16> = 30000..=32767;
 const TMPFS_OPTIONS: [&str; 10] = ["exec", "noexec", "nosuid", "nodev", "ro", "rw", "uid", "gid", "mode", "size"];
 /// Those that every container has. Adding them back after `cap_drop: [ALL]` gives less than the default.
 const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP \
@@ -159,7 +156,8 @@ struct Scope<'a> {
     longer: BTreeSet<String>,
     foreign_files: BTreeSet<(FileKind, String)>,
     foreign_networks: BTreeSet<String>,
-    hosts: Hosts,
+    /// Read at the first claim.
+    owners: OnceCell<Owners<'a>>,
 }
 
 impl<'a> Scope<'a> {
@@ -179,7 +177,7 @@ impl<'a> Scope<'a> {
             longer: all.filter_map(other).filter(|other| other.starts_with(stack)).collect(),
             foreign_files: foreign_files.map(|file| (file.kind, file.annotations.name.clone())).collect(),
             foreign_networks: of_networks.filter(|of| other(&of.labels).is_some()).map(|of| of.name.clone()).collect(),
-            hosts: Hosts::of(stack, state),
+            owners: OnceCell::new(),
         }
     }
 
@@ -257,10 +255,9 @@ impl<'a> Scope<'a> {
             self.own_labels(labels)?;
             labels.get(CONTAINER_NAME_LABEL).into_iter().try_for_each(|name| self.container_name(name))?;
             route::secrets(labels).try_for_each(|secret| self.file_name(FileKind::Secret, secret))?;
-            spec.routes()
-                .iter()
-                .try_for_each(|route| self.or_right(Kind::Host, &route.host, self.host(&route.host)))?;
-            endpoint.iter().flat_map(|endpoint| &endpoint.ports).try_for_each(|port| self.port(port))?;
+            spec.routes().iter().try_for_each(|route| self.claim(&Claim::Host(route.host.clone())))?;
+            let mut ports = endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+            ports.try_for_each(|port| self.claim(&Claim::Port(port.clone())))?;
             storage.iter().try_for_each(|storage| self.storage(storage))?;
             self.task(task)
         };
@@ -277,7 +274,7 @@ impl<'a> Scope<'a> {
     fn storage(&self, storage: &ServiceStorage) -> Verdict {
         // The others only say where the service runs, and what its mounts are.
         let ServiceStorage { beside, relative, volumes: _, anonymous: _, nodes: _, home: _ } = storage;
-        beside.iter().try_for_each(|name| self.volume_name(name, false))?;
+        beside.iter().try_for_each(|name| self.volume_name(name))?;
         let services = self.state.services();
         let own = services.iter().filter(|service| service.spec.annotations.is_of(self.stack));
         let known: Vec<_> = own.flat_map(|service| &service.spec.storage).flat_map(|own| &own.relative).collect();
@@ -286,21 +283,6 @@ impl<'a> Scope<'a> {
             let verdict = unless(mount.import.is_empty() || is_known, || format!("the import of {}", mount.import));
             self.or_right(Kind::Read, &mount.import, verdict)
         })
-    }
-
-    /// A longer path, or a name below a wildcard, would take requests from another route.
-    fn host(&self, host: &str) -> Verdict {
-        unless(!self.hosts.is_taken(host), || format!("the host {host}, which has a route of another stack"))?;
-        // The cluster would sign a certificate for it, which the dashboard's visitors trust.
-        let is_named = |node: &Node| {
-            let addresses = node.address.into_iter().chain(node.manager.map(|manager| manager.address.ip()));
-            node.description.hostname.eq_ignore_ascii_case(host) || { addresses }.any(|own| host.parse() == Ok(own))
-        };
-        let is_node = host == "localhost" || self.state.nodes().iter().any(|node| is_named(node));
-        unless(!is_node || host.is_empty(), || format!("the host {host}, which is a node"))?;
-        let unpublished = || format!("the new DNS name {host}, until an admin runs `skep route adopt {host}`");
-        unless(!self.hosts.would_publish(host, self.state), unpublished)?;
-        unless(!host.is_empty() && !host.starts_with('*'), || "a route for several hosts".into())
     }
 
     fn task(&self, task: &TaskSpec) -> Verdict {
@@ -374,14 +356,6 @@ impl<'a> Scope<'a> {
         self.option("oom_score_adj", *oom_score_adj >= 0, "a negative oom_score_adj")
     }
 
-    /// Whether a service of the stack has this volume already.
-    fn has(&self, wanted: &Mount) -> bool {
-        let services = self.state.services();
-        let own = services.iter().filter(|service| service.spec.annotations.is_of(self.stack));
-        let mut mounts = own.flat_map(|service| &service.spec.task.containers).flat_map(|container| &container.mounts);
-        mounts.any(|mount| mount.kind == wanted.kind && mount.source == wanted.source)
-    }
-
     /// Paths on nodes stay where an admin's apply has put them.
     fn sent_files(&self, files: &SentFiles) -> Verdict {
         let SentFiles { parts: _, node, original, import } = files;
@@ -417,13 +391,17 @@ impl<'a> Scope<'a> {
         if mount.source.is_empty() {
             return Ok(());
         }
-        self.volume_name(&mount.source, self.has(mount))
+        self.volume_name(&mount.source)?;
+        if self.limit.approved.is_some() && crate::protection::is_set_by_file(self.state, self.stack) {
+            return Ok(());
+        }
+        self.claim(&Claim::Protection(mount.source.clone(), labels))
     }
 
     /// Judges each name that the template may become. Any other placeholder than the slot is refused.
-    fn volume_name(&self, template: &str, is_mounted: bool) -> Verdict {
+    fn volume_name(&self, template: &str) -> Verdict {
         let names = BTreeSet::from_iter(self.slots(template).iter().map(|slot| template.replace(SLOT, slot)));
-        let verdict = names.iter().try_for_each(|name| self.expanded_volume_name(name, is_mounted));
+        let verdict = names.iter().try_for_each(|name| self.expanded_volume_name(name));
         if is_name(&template.replace(SLOT, "1")) { self.or_right(Kind::Volume, template, verdict) } else { verdict }
     }
 
@@ -441,14 +419,13 @@ impl<'a> Scope<'a> {
         slots
     }
 
-    fn expanded_volume_name(&self, name: &str, is_mounted: bool) -> Verdict {
-        // The services of a removed stack are still named in the record. But `shop_old_web` may be one of `shop_old`.
-        let is_own_user = |service: &str| {
-            self.is_prefixed(service, &['_']) && (!service[self.stack.len() + 1..].contains('_') || is_mounted)
-        };
-        let mut records = self.state.volumes().into_iter().filter(|record| record.name() == name);
-        let is_foreign = records.any(|record| record.users.iter().any(|user| !is_own_user(&user.service)));
-        self.name("volume", name, is_foreign || !is_name(name))
+    fn expanded_volume_name(&self, name: &str) -> Verdict {
+        self.name("volume", name, !is_name(name))?;
+        self.owners().judge(&Claim::Volume(name.to_owned())).map_err(|denial| denial.what)
+    }
+
+    fn owners(&self) -> &Owners<'a> {
+        self.owners.get_or_init(|| Owners::new(self.state, self.stack))
     }
 }
 

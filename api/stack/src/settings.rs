@@ -117,6 +117,7 @@ impl SettingsChange {
         }
         stack.variables.extend(self.set.clone());
         stack.rights.extend(self.allow.iter().cloned());
+        stack.revoked = &(&stack.revoked - &self.allow) | &self.revoke;
         for name in &self.unset {
             stack.variables.remove(name).ok_or_else(|| format!("the stack {} has no variable {name}", stack.name))?;
         }
@@ -140,6 +141,16 @@ mod tests {
     use skep_proto::model::repository::Confidential;
 
     use super::*;
+
+    #[test]
+    fn a_restore_brings_back_no_right_that_was_revoked() {
+        let rights = |text: &str| Rights::from_iter(text.split_whitespace().map(|right| right.parse().unwrap()));
+        let saved = Stack { rights: rights("option:privileged port:80"), ..Stack::new("shop") };
+        let revoke = SettingsChange { revoke: rights("option:privileged"), ..SettingsChange::default() };
+        let removed = Stack { rights: Rights::new(), ..revoke.apply(saved.clone()).unwrap() };
+        assert_eq!(removed.restored_from(&saved).rights, rights("port:80"));
+        assert_eq!(Stack::new("shop").restored_from(&saved).rights, saved.rights, "on a new cluster");
+    }
 
     #[test]
     fn a_file_replaces_all_variables_and_a_mistake_changes_none() {

@@ -27,6 +27,8 @@ pub struct Cluster {
     pub world: World,
     /// For the next apply.
     pub takeover: Takeover,
+    /// The one that requests are for.
+    pub stack: &'static str,
 }
 
 impl Cluster {
@@ -36,7 +38,7 @@ impl Cluster {
 
     pub fn of(mut world: World) -> Self {
         world.stack_planners = vec![Arc::new(Releases)];
-        Self { world, takeover: Takeover::default() }
+        Self { world, takeover: Takeover::default(), stack: STACK }
     }
 
     pub fn under_new_leader(&self) -> Self {
@@ -83,7 +85,7 @@ impl Cluster {
     pub fn request_of(&self, file: &str, text: &str) -> Request {
         let input = Input { name: file.into(), text: text.into(), directory: "/".into() };
         let options = Options {
-            stack: Some(STACK.into()),
+            stack: Some(self.stack.into()),
             env_files: Some(Vec::new()),
             environment: [("KEY".into(), "sesame".into())].into(),
             ..Options::default()
@@ -94,7 +96,7 @@ impl Cluster {
     }
 
     pub fn history(&self) -> History {
-        History::of(&*self.state(), STACK).unwrap()
+        History::of(&*self.state(), self.stack).unwrap()
     }
 
     pub fn decide(&mut self, request: &Request) -> Decision {
@@ -172,7 +174,7 @@ impl Cluster {
     pub fn settle(&mut self) {
         self.pass(0);
         for _ in 0..5 {
-            if StoredRelease::all(&*self.state(), STACK).iter().any(|one| one.release.state.is_open()) {
+            if StoredRelease::all(&*self.state(), self.stack).iter().any(|one| one.release.state.is_open()) {
                 self.pass(6);
             }
         }

@@ -65,6 +65,7 @@ use skep_proto::model::{
     NodeId, NodeSpec, Secret, SecretId, SecretSpec, Service, ServiceId, ServiceSpec, TaskId, Version,
 };
 use skep_wire::convert::encode;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clocks;
@@ -119,6 +120,8 @@ pub struct Control {
     images: Arc<images::Finder>,
     /// Transactions that create networks take turns, since all would choose the next free subnet.
     subnets: Arc<tokio::sync::Mutex<()>>,
+    /// When the last barrier that succeeded had begun.
+    confirmed: Arc<std::sync::Mutex<Option<Instant>>>,
 }
 
 struct AllReadings {
@@ -151,6 +154,7 @@ impl Control {
             readings: Arc::default(),
             images: Arc::default(),
             subnets: Arc::default(),
+            confirmed: Arc::default(),
         }
     }
 
@@ -163,13 +167,14 @@ impl Control {
     /// The same control plane, with another way to propose its changes.
     fn through(&self, proposer: Arc<dyn Propose>) -> Self {
         let parts = Parts { proposer, ..self.parts.clone() };
-        let Self { counters, readings, images, subnets, .. } = self;
+        let Self { counters, readings, images, subnets, confirmed, .. } = self;
         Self {
             parts,
             counters: counters.clone(),
             readings: readings.clone(),
             images: images.clone(),
             subnets: subnets.clone(),
+            confirmed: confirmed.clone(),
         }
     }
 
@@ -186,11 +191,17 @@ impl Control {
 
     /// A state that includes every write acknowledged before this call.
     async fn read(&self) -> Result<Arc<State>, ControlError> {
+        let began = Instant::now();
         self.parts.raft.read_index(TIMEOUT).await.map_err(|error| match error {
             RaftError::Timeout(_) => ControlError::Timeout,
             _ => ControlError::NoLeader,
         })?;
+        *self.confirmed() = Some(began);
         Ok(self.local_state())
+    }
+
+    fn confirmed(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
+        self.confirmed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     async fn change(&self, change: Change) -> Result<(), ControlError> {
@@ -411,6 +422,11 @@ impl Documents for Control {
 
     async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
         Ok(Arc::new(View(self.read().await?)))
+    }
+
+    async fn recent_state(&self, age: Duration) -> Result<Arc<dyn ClusterState>, ControlError> {
+        let is_recent = self.confirmed().is_some_and(|at| at.elapsed() < age);
+        if is_recent { Ok(self.state()) } else { self.current_state().await }
     }
 
     fn follow(&self) -> Followed {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
@@ -168,6 +169,10 @@ pub trait Documents: Send + Sync + 'static {
     fn state(&self) -> Arc<dyn ClusterState>;
     /// A state that contains every change acknowledged before this call.
     async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError>;
+    /// A state that contains every change acknowledged more than `age` ago. Most calls need no other manager.
+    async fn recent_state(&self, _age: Duration) -> Result<Arc<dyn ClusterState>, ControlError> {
+        self.current_state().await
+    }
     fn follow(&self) -> Followed;
 
     /// Stores a document: version 0 creates it, any other is the one that the caller read. Returns it as stored.

@@ -4,6 +4,7 @@
 pub mod admission;
 mod error;
 pub mod exposure;
+pub mod ownership;
 pub mod protection;
 pub mod release;
 pub mod stack_storage;

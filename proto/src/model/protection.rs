@@ -113,6 +113,20 @@ impl Protection {
         this
     }
 
+    /// Whether it may lose data that `other` would not. A smaller limit of the loss or the pause counts too, because it
+    /// can prevent a failover or a round.
+    pub fn is_weaker_than(&self, other: &Self) -> bool {
+        let has_standby = other.standbys > 0;
+        let saves_less =
+            (&self.schedule, &self.target) != (&other.schedule, &other.target) || !self.keep.covers(other.keep);
+        self.standbys < other.standbys
+            || (has_standby && (self.interval > other.interval || self.max_loss != other.max_loss))
+            || (other.is_automatic && !self.is_automatic)
+            || (self.capture.is_live && !other.capture.is_live)
+            || self.capture.max_pause < other.capture.max_pause
+            || (!other.schedule.is_empty() && saves_less)
+    }
+
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         if HOOK_LABELS.contains(&key) {
             return Err("has no effect: it is a label of the service".into());
@@ -201,6 +215,13 @@ impl Hooks {
 }
 
 impl Retention {
+    /// Whether it keeps every backup that `other` keeps. The default keeps all.
+    fn covers(mut self, mut other: Self) -> bool {
+        self == Self::default()
+            || (other != Self::default()
+                && self.periods().iter().zip(other.periods()).all(|(own, its)| *own.1 >= *its.1))
+    }
+
     fn periods(&mut self) -> [(&'static str, &mut u32); 6] {
         let Self { last, hourly, daily, weekly, monthly, yearly } = self;
         [

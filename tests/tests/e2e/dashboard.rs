@@ -21,7 +21,7 @@ fn sign_in(lab: &Lab) -> Visitor {
     let (head, _) = browser.get("/").unwrap();
     assert!(head.starts_with("HTTP/1.0 401"), "nobody is signed in: {head}");
     let head = browser.sign_in().unwrap();
-    assert!(head.contains("HttpOnly") && head.contains("SameSite=Strict"), "{head}");
+    assert!(head.contains("HttpOnly") && head.contains("SameSite=Lax"), "{head}");
     let (head, _) = browser.get(&browser.link).unwrap();
     assert!(head.starts_with("HTTP/1.0 403"), "a link works once: {head}");
     let proof = std::mem::take(&mut browser.proof);

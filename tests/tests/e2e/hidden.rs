@@ -130,6 +130,15 @@ fn plant_with_docker(lab: &Lab) {
         "service create -d --name idle --replicas 0 --log-driver splunk --log-opt splunk-token=planted-log",
         &["--mount", mount, "busybox:test"],
     );
+    // Its task's error quotes the value.
+    docker(
+        "service create -d --name refused --restart-condition none --log-opt max-size=planted-refused busybox:test",
+        &[],
+    );
+    eventually("the refusal", || {
+        ensure!(docker("service ps --no-trunc refused", &[]).contains("planted-refused"));
+        Ok(())
+    });
 }
 
 fn plant_with_manifests(lab: &Lab, admin: &Kubectl<'_>, folder: &Path) {

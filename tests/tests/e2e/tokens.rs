@@ -204,3 +204,26 @@ fn a_removed_token_ends_its_exec(lab: &Lab, client: impl Fn(&str) -> Command) {
     eventually("the exec ends", || exec.try_wait()?.map(drop).context("it is open"));
     assert!(!exec.wait().unwrap().success());
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_manager_that_is_cut_off_trusts_no_token_and_a_link_outlasts_its_preview() {
+    let lab = Lab::up(3, 0, &["--daemon-arg=--dashboard=0.0.0.0:7443"]);
+    let status = |words: &[&str]| {
+        let said = lab.curl("m3", [&["-k", "-o", "/dev/null", "-w", "%{http_code}"], words].concat().as_slice());
+        said.unwrap_or_else(|error| format!("{error:#}"))
+    };
+    let said = lab.skep("m3", "dashboard --url https://127.0.0.1:7443").unwrap();
+    let link = said.split_whitespace().find(|word| word.contains("/login/")).unwrap();
+    assert_eq!([status(&["-I", link]), status(&[link]), status(&["-X", "POST", link])], ["200"; 3]);
+    assert!(status(&["-X", "POST", link]).contains("403"), "it works once");
+
+    let header = format!("Authorization: Bearer {}", lab.skep("m1", "token create ci --role admin").unwrap().trim());
+    let list = || status(&["-H", &header, "https://127.0.0.1:7443/containers/json"]);
+    eventually("the token works", || (list() == "200").then_some(()).context("it is refused"));
+    for other in ["m1", "m2"] {
+        lab.lab(&["cut", "m3", other]).unwrap();
+    }
+    eventually("the token is refused", || list().contains("503").then_some(()).context("it works"));
+    lab.docker("m3", "ps").unwrap();
+}

@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use skep_backend::ControlError;
 use skep_docker_json::types::extensions::{CreatedToken, LoginLink, NewToken, NewWebhook, WebhookSummary};
+use skep_observe::overview::Audience;
 use skep_observe::{metrics, notifications, top};
 use skep_operations::Backend;
 use skep_operations::{access, documents};
@@ -90,8 +91,12 @@ async fn metrics_text(dashboard: &Dashboard) -> Response {
 }
 
 /// `GET /skep/top`: the nodes, services and problems that `skep top` shows.
-async fn show_top(State(dashboard): State<Dashboard>) -> Result<Response, ApiError> {
-    let snapshot = dashboard.observer.complete_snapshot().await?;
+async fn show_top(
+    State(dashboard): State<Dashboard>,
+    audience: Option<axum::Extension<Audience>>,
+) -> Result<Response, ApiError> {
+    let audience = audience.map_or(Audience::Admins, |asked| asked.0);
+    let snapshot = dashboard.observer.for_audience(audience).complete_snapshot().await?;
     Ok(axum::Json(top::top(&snapshot)).into_response())
 }
 

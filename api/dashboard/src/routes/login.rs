@@ -1,15 +1,20 @@
-//! `GET /login/SECRET`: turns a link into a session.
+//! `/login/SECRET`: turns a link into a session.
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::header::SET_COOKIE;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
 use super::{failed, html};
 use crate::view::messages;
 use crate::{App, Transport, session};
 
-pub async fn open(State(app): State<App>, Path(secret): Path<String>, headers: HeaderMap) -> Response {
+/// Chats and mail filters fetch a link before its reader does, so only a POST uses it up (RFC 9110 section 9.2.1). They
+/// do not reach a link to 127.0.0.1.
+pub async fn open(State(app): State<App>, Path(secret): Path<String>, method: Method, headers: HeaderMap) -> Response {
+    if method != Method::POST && (method != Method::GET || app.transport != Transport::Loopback) {
+        return html(StatusCode::OK, &messages::invitation()).into_response();
+    }
     let backend = app.observer.backend();
     let control = match backend.control() {
         Ok(control) => control,
@@ -27,7 +32,7 @@ pub async fn open(State(app): State<App>, Path(secret): Path<String>, headers: H
     let seconds = session.expires.since(now).as_secs();
     let secure = if app.transport == Transport::Tls { "; Secure" } else { "" };
     let (name, value) = (app.transport.cookie(&headers), session.sign(&key));
-    let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+    let cookie = format!("{name}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Lax{secure}");
     let mut response = html(StatusCode::OK, &messages::resume(Some(&session::proof(&value, &key)))).into_response();
     let cookie = HeaderValue::from_str(&cookie).expect("the cookie has only letters, digits and signs of its own");
     response.headers_mut().insert(SET_COOKIE, cookie);

@@ -153,7 +153,9 @@ pub async fn doctor(State(app): State<App>, Extension(session): Extension<Sessio
         Ok(snapshot) => snapshot,
         Err(error) => return failed(&error),
     };
-    let answer = skep_observe::doctor::diagnose(app.observer.backend(), None).await.map_err(|error| error.to_string());
+    let answer = skep_observe::doctor::diagnose(app.observer.backend(), None, app.observer.audience())
+        .await
+        .map_err(|error| error.to_string());
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/nodes", loads: &loads };
     respond_once(&headers, &view::shell(&cx, "Checks", false, &view::nodes::checks(&answer)))

@@ -11,6 +11,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
 use http::{HeaderMap, Method, StatusCode};
 use skep_observe::observer::Snapshot;
+use skep_observe::overview::Audience;
 use skep_operations::Backend;
 use skep_plan::{How, Prune};
 use skep_proto::model::history::HistoryQuery;
@@ -61,7 +62,8 @@ pub async fn show(
     };
     let created = created_at(&snapshot, &name);
     let backend = app.observer.backend();
-    let past = gather(backend, name, Window::new(choice, created.unwrap_or_default(), (backend.clock)())).await;
+    let window = Window::new(choice, created.unwrap_or_default(), (backend.clock)());
+    let past = gather(backend, name, window, app.observer.audience()).await;
     // A stack that was removed still has its past.
     let is_known = created.is_some()
         || snapshot.overview.follows.iter().any(|(stack, ..)| *stack == past.stack)
@@ -81,7 +83,8 @@ impl App {
     pub(super) async fn past_of(&self, snapshot: &Snapshot, stack: &str, query: &str) -> Option<Arc<Past>> {
         let Query(choice) = Query::<Choice>::try_from_uri(&format!("/?{query}").parse().ok()?).ok()?;
         let backend = self.observer.backend();
-        let (key, now) = (format!("{stack}?{query}"), (backend.clock)());
+        let audience = self.observer.audience();
+        let (key, now) = (format!("{audience:?} {stack}?{query}"), (backend.clock)());
         let release = snapshot.overview.releases.get(stack).map(|(meta, _)| meta.version);
         let shared = || self.shared.pasts.lock().unwrap_or_else(PoisonError::into_inner);
         shared().retain(|_, one| now.since(one.at) < REFRESH);
@@ -89,7 +92,7 @@ impl App {
             return Some(Arc::clone(&known.past));
         }
         let window = Window::new(choice, created_at(snapshot, stack).unwrap_or_default(), now);
-        let past = Arc::new(gather(backend, stack.to_owned(), window).await);
+        let past = Arc::new(gather(backend, stack.to_owned(), window, audience).await);
         shared().insert(key, SharedPast { at: (backend.clock)(), release, past: Arc::clone(&past) });
         Some(past)
     }
@@ -100,21 +103,30 @@ fn created_at(snapshot: &Snapshot, stack: &str) -> Option<Timestamp> {
     services.map(|service| service.service.meta.created_at).min()
 }
 
-async fn gather(backend: &Backend, stack: String, window: Window) -> Past {
+async fn gather(backend: &Backend, stack: String, window: Window, audience: Audience) -> Past {
     let all = window.query(&stack, window.until);
     let stepped = HistoryQuery { step_seconds: window.step_seconds(), ..all.clone() };
     let revisions =
         tokio::time::timeout(LEADER_TIMEOUT, async { Stacks::new(backend.clone())?.revisions(&stack).await });
     let (revisions, failures, load, logs) =
         tokio::join!(revisions, backend.failures(&all), backend.load_history(&stepped), logs(backend, &stack, &window));
-    Past {
+    let mut past = Past {
         revisions: revisions.map_or(Err("The cluster has no leader.".into()), |all| all.map_err(|e| e.to_string())),
         failures: failures.map_err(|error| error.to_string()),
         load: load.map_err(|error| error.to_string()),
         logs,
         stack,
         window,
+    };
+    if audience == Audience::Viewers {
+        for state in past.revisions.iter_mut().flatten().filter_map(|revision| revision.state.as_mut()) {
+            state.withhold_details();
+        }
+        for failure in past.failures.iter_mut().flat_map(|all| &mut all.failures) {
+            failure.reason = failure.reason.clone().for_viewers();
+        }
     }
+    past
 }
 
 async fn logs(backend: &Backend, stack: &str, window: &Window) -> Result<Logs, String> {

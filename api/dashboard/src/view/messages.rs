@@ -43,8 +43,12 @@ pub fn sign_in(is_wrong_link: bool) -> Markup {
     )
 }
 
-/// Continues with the proof of the session. After a sign-in it first stores that `proof`. It is a page instead of a
-/// redirect also because browsers send a strict cookie only along requests that this site began.
+/// The page of a link that has not been used yet.
+pub fn invitation() -> Markup {
+    alone("Sign in", &html! { p { "This link works once." } form method="post" { button { "Open the dashboard" } } })
+}
+
+/// Continues with the proof of the session. After a sign-in it first stores that `proof`.
 pub fn resume(proof: Option<&str>) -> Markup {
     html! {
         (maud::DOCTYPE)

@@ -15,6 +15,8 @@
 //! | `Name:@hidden` | only that there is a value |
 //! | `Name:@action` | the action of an event, without the command of an exec |
 //! | `Name:@content` | the content of a config, unless it is a revision of a stack |
+//! | `Name:@reason` | a task's [`Reason`] without its free text |
+//! | `Name:@error` | the sentence of the `Reason` beside it, without its free text |
 //! | `Name:@all` | everything: for measurements and reports that are written for viewers |
 
 use std::collections::HashMap;
@@ -22,6 +24,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 pub use skep_proto::labels::REVISION_LABEL;
+use skep_proto::model::status::Reason;
 use skep_proto::settings::is_confidential;
 
 /// In place of a value.
@@ -46,13 +49,17 @@ pub fn show(rule: &str, value: Value) -> Value {
 
 /// Whether `show` knows the rule.
 pub fn is_rule(rule: &str) -> bool {
-    let special = ["", "@labels", "@keys", "@names", "@program", "@row", "@hidden", "@action", "@content", "@all"];
+    let special = [
+        "", "@labels", "@keys", "@names", "@program", "@row", "@hidden", "@action", "@content", "@reason", "@error",
+        "@all",
+    ];
     special.contains(&rule) || TYPES.contains_key(rule.trim_start_matches('%'))
 }
 
 fn apply(rule: &str, value: Value) -> Option<Value> {
     match (rule, value) {
         ("@all", value) | (_, value @ Value::Null) => Some(value),
+        ("@reason", value) => serde_json::to_value(reason_for_viewers(value)?).ok(),
         ("@program", Value::Array(words)) => {
             let rules = std::iter::once(rule).chain(std::iter::repeat("@hidden"));
             Some(words.into_iter().zip(rules).filter_map(|(word, rule)| apply(rule, word)).collect())
@@ -63,6 +70,10 @@ fn apply(rule: &str, value: Value) -> Option<Value> {
         (_, Value::String(text)) => shortened(rule, &text).map(Value::from),
         (_, Value::Bool(_) | Value::Number(_)) => None,
     }
+}
+
+fn reason_for_viewers(value: Value) -> Option<Reason> {
+    serde_json::from_value(value).ok().map(Reason::for_viewers)
 }
 
 fn shortened<'a>(rule: &str, text: &'a str) -> Option<&'a str> {
@@ -79,8 +90,12 @@ fn shortened<'a>(rule: &str, text: &'a str) -> Option<&'a str> {
 
 fn object(rule: &str, members: Map<String, Value>) -> Option<Map<String, Value>> {
     let is_revision = members.get("Labels").is_some_and(|labels| labels.get(REVISION_LABEL).is_some());
+    let reason = members.get("Reason").cloned().and_then(reason_for_viewers);
     let members = members.into_iter();
-    let each = |rule: &str, (key, value): (String, Value)| Some((key, apply(rule, value)?));
+    let each = |rule: &str, (key, value): (String, Value)| match rule {
+        "@error" => Some((key, reason.as_ref()?.to_string().into())),
+        _ => Some((key, apply(rule, value)?)),
+    };
     Some(match (rule, rule.strip_prefix('%')) {
         ("@labels", _) => {
             let rule_of = |key: &str| if is_confidential(key) { "@hidden" } else { "" };
@@ -140,6 +155,15 @@ mod tests {
         assert_eq!(show("Config", config.clone()), config);
         let revision = json!({"Spec": {"Labels": {REVISION_LABEL: "1"}, "Data": "eA=="}});
         assert_eq!(show("Config", revision), json!({"Spec": {"Labels": {REVISION_LABEL: "1"}}}));
+    }
+
+    #[test]
+    fn the_error_of_a_task_is_built_from_its_code() {
+        let reason = |detail| json!({"Code": "Exited", "ExitCode": 1, "IsOutOfMemory": false, "Detail": detail});
+        let shown = json!({"Err": "task: non-zero exit (1): only an admin sees the details",
+            "Reason": reason("only an admin sees the details")});
+        assert_eq!(show("TaskStatus", json!({"Err": "x", "Reason": reason("x")})), shown);
+        assert_eq!(show("TaskStatus", json!({"Err": "x", "Reason": {"Code": "Later", "Detail": "x"}})), json!({}));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use http::header::AUTHORIZATION;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_operations::access::{Credential, find_any_token, is_token};
+use skep_operations::access::{Credential, confirmed_state, find_any_token, is_token};
 use skep_proto::model::role::Role;
 use skep_stack::StackLimit;
 use tower::ServiceExt;
@@ -60,7 +60,7 @@ async fn answer(
         Some((Credential::new(backend, state, &[&token.path()], token.expires), token))
     };
     let control = backend.control()?;
-    let found = find(&*control.state());
+    let found = find(&*confirmed_state(&*control).await?);
     let (credential, token) = match found {
         Some(found) => found,
         // Another manager may have just created it.
@@ -69,6 +69,10 @@ async fn answer(
     let peer = Peer::token(&token.name).on_connection_of(request.extensions().get());
     request.extensions_mut().insert(peer);
     let closer = request.extensions_mut().remove::<Closer>();
+    let request = request.map(|body| match body.is_end_stream() {
+        true => body,
+        false => Body::from_stream(credential.clone().limit(body.into_data_stream())),
+    });
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
             limited::answer(api, &*control, (&token.name, StackLimit::of_token(token.stacks)), request).await?

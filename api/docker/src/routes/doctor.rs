@@ -4,10 +4,11 @@
 //! client -> GET /skep/doctor on a manager -> POST /skep/doctor/node on every node, in parallel
 //! ```
 
-use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use serde::Deserialize;
+use skep_observe::overview::Audience;
 use skep_proto::model::doctor::{Diagnosis, Question, Report};
 use skep_proto::model::load::{LoadQuery, LoadReport};
 use skep_proto::model::storage::StorageReport;
@@ -54,6 +55,11 @@ struct ClusterQuery {
 }
 
 /// `GET /skep/doctor`: the findings of all nodes, or of one (`node`, by id, unique prefix or host name).
-async fn cluster(State(app): State<App>, Query(query): Query<ClusterQuery>) -> Result<axum::Json<Diagnosis>, ApiError> {
-    Ok(axum::Json(skep_observe::doctor::diagnose(&app.backend, query.node.as_deref()).await?))
+async fn cluster(
+    State(app): State<App>,
+    audience: Option<Extension<Audience>>,
+    Query(query): Query<ClusterQuery>,
+) -> Result<axum::Json<Diagnosis>, ApiError> {
+    let audience = audience.map_or(Audience::Admins, |asked| asked.0);
+    Ok(axum::Json(skep_observe::doctor::diagnose(&app.backend, query.node.as_deref(), audience).await?))
 }

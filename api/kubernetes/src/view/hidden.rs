@@ -33,6 +33,12 @@ pub fn hide(kind: &Kind, object: &mut Value) {
     if kind.kind == "ConfigMap" && object["metadata"]["labels"]["owner"] == "helm" {
         object["data"] = Value::Null;
     }
+    // Its message is the error of a pod, which may quote a program's output.
+    if kind.kind == "Event" && object["reason"] == "Failed" {
+        for key in ["message", "note"] {
+            object.get_mut(key).into_iter().for_each(|text| *text = json!(HIDDEN));
+        }
+    }
     if let Some(data) = object.get_mut("data").filter(|_| kind.kind == "ControllerRevision") {
         let mut template = revision::template(&json!({"data": data}));
         hide_template(&mut template);

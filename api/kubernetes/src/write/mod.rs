@@ -15,6 +15,7 @@ mod immutable;
 mod node;
 mod object;
 mod operate;
+mod ownership;
 mod pod;
 mod pod_security;
 mod scale;
@@ -128,6 +129,9 @@ impl Decide for ObjectWrite {
                     .authorize(world, &review::of_objects(Verb::Create, target, target.kind.plural(), (false, "")))?;
             }
             escalation::check(world, account, &target.kind, (live.as_ref(), object))?;
+            if target.sub != "status" {
+                ownership::check(world, account, &target.kind, (live.as_ref(), object))?;
+            }
         }
         Ok(decision)
     }

@@ -21,7 +21,7 @@ use self::findings::{
 };
 use crate::findings::{code_of_check, no_leader};
 use crate::observer;
-use crate::overview::Overview;
+use crate::overview::{Audience, Overview};
 use skep_backend::control::{NodeStatus, Reference, TaskFilter};
 use skep_backend::{ControlError, ControlPlane, RemoteError};
 use skep_operations::{Backend, BackendError};
@@ -45,7 +45,11 @@ struct Answer {
 ///
 /// # Errors
 /// When the nodes cannot be listed. A node that does not answer is a finding, not an error.
-pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Diagnosis, BackendError> {
+pub async fn diagnose(
+    backend: &Backend,
+    only: Option<&Reference>,
+    audience: Audience,
+) -> Result<Diagnosis, BackendError> {
     if !backend.swarm.status().is_manager {
         if only.is_some() {
             return Err(backend.control().err().unwrap_or(ControlError::NotManager).into());
@@ -101,7 +105,7 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
     let unasked = if only.is_none() { total - asked.len() } else { 0 };
     let mut diagnosis = Diagnosis { nodes: findings.collect(), whole: only.is_none(), unasked, findings: Vec::new() };
     if only.is_none() {
-        diagnosis.findings = current_findings(backend, &*control).await?;
+        diagnosis.findings = current_findings(backend, &*control, audience).await?;
         let Diagnosis { nodes, findings, .. } = &mut diagnosis;
         findings.retain(|finding| !repeats_checks(finding, nodes));
         if unasked == 0 {
@@ -115,9 +119,13 @@ pub async fn diagnose(backend: &Backend, only: Option<&Reference>) -> Result<Dia
 }
 
 /// The findings of the present state, with the output of failed tasks.
-async fn current_findings(backend: &Backend, control: &dyn ControlPlane) -> Result<Vec<Finding>, ControlError> {
+async fn current_findings(
+    backend: &Backend,
+    control: &dyn ControlPlane,
+    audience: Audience,
+) -> Result<Vec<Finding>, ControlError> {
     let state = control.current_state().await?;
-    let mut overview = Overview::new(&*state, &control.managers().await);
+    let mut overview = Overview::after(None, &*state, &control.managers().await, audience);
     overview.routes = observer::routes(control).await;
     let (outputs, of_routes) =
         tokio::join!(observer::outputs::read_all(backend, &overview), routes::find(backend, &*state, &overview));

@@ -114,8 +114,8 @@ mod tests {
     use skep_proto::model::secret::SecretData;
 
     use crate::findings::{Outputs, find, summary};
-    use crate::overview::Overview;
     use crate::overview::testing::{Observed, Sample};
+    use crate::overview::{Audience, Overview};
 
     fn store(world: &mut Sample, path: &str, content: &'static str) {
         world.documents.push(Arc::new(Draft::new(None, path.into(), SecretData(content.into())).into_document()));
@@ -146,6 +146,12 @@ mod tests {
         let earlier = world.overview();
         let document = Arc::make_mut(&mut world.documents[0]);
         (document.content, document.meta.version.0) = (SecretData::default(), 1);
-        assert_eq!(Overview::after(Some(&earlier), &world.state(), &BTreeMap::new()).documents.unreadable.len(), 1);
+        assert_eq!(
+            Overview::after(Some(&earlier), &world.state(), &BTreeMap::new(), Audience::Admins)
+                .documents
+                .unreadable
+                .len(),
+            1
+        );
     }
 }

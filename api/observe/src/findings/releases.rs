@@ -10,15 +10,21 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::stack::release::{Cause, Release, State};
 
-use crate::overview::Overview;
+use crate::overview::{Audience, Overview};
 
 const SHOWN_FOR: Duration = Duration::from_secs(3600);
 
 /// By stack.
-pub fn last(state: &dyn ClusterState) -> BTreeMap<String, (Meta, Release)> {
+pub fn last(state: &dyn ClusterState, audience: Audience) -> BTreeMap<String, (Meta, Release)> {
     let all = state.documents(&Kind::Release.prefix());
     let last = all.chunk_by(|a, b| a.namespace() == b.namespace()).filter_map(<[_]>::last);
-    last.filter_map(|one| Some((one.namespace().to_owned(), (one.meta, one.read().ok()?)))).collect()
+    let shown = |mut release: Release| {
+        if audience == Audience::Viewers {
+            release.state.withhold_details();
+        }
+        release
+    };
+    last.filter_map(|one| Some((one.namespace().to_owned(), (one.meta, shown(one.read().ok()?))))).collect()
 }
 
 pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {

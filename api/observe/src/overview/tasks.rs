@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use skep_backend::state::{ClusterState, TasksRevision};
+use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeId, ServiceId, Task, TaskState, Timestamp};
 
-use super::{Condition, is_live, place_of};
+use super::{Audience, Condition, is_live, place_of};
 
 /// By slot and age, those that have ended included.
 #[derive(Debug, Default)]
@@ -21,9 +22,12 @@ pub struct Tasks {
 }
 
 impl Tasks {
-    pub(super) fn read(state: &dyn ClusterState, service: ServiceId) -> Self {
+    pub(super) fn read(state: &dyn ClusterState, service: ServiceId, audience: Audience) -> Self {
         let mut tasks = Self { revision: state.tasks_revision(service), ..Self::default() };
         let mut all = state.tasks_of(service);
+        if audience == Audience::Viewers {
+            all.iter_mut().for_each(|task| task.status.reason = task.status.reason.take().map(Reason::for_viewers));
+        }
         all.sort_by_key(|task| (place_of(task), task.meta.created_at, task.id));
         for task in all.iter().filter(|task| is_live(task)) {
             *tasks.live.entry(task.status.state).or_default() += 1;

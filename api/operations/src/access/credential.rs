@@ -1,4 +1,4 @@
-//! Ends open streams with the token or session that opened them.
+//! Ends uploads and open streams with the token or session that began them.
 
 use std::error::Error;
 use std::io;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use skep_backend::Swarm;
 use skep_backend::state::ClusterState;
 use skep_proto::model::{DocumentId, Timestamp};
 
@@ -15,34 +16,53 @@ use crate::Backend;
 const CHECK: Duration = Duration::from_millis(250);
 
 /// What a client was admitted with. It is valid until it expires, one of its documents is removed or replaced, or this node
-/// is no longer a manager of the cluster.
+/// is no longer a manager of the cluster. It also ends when the manager cannot [confirm its state](super::confirmed_state).
 #[derive(Clone)]
-pub struct Credential(Arc<dyn Fn() -> bool + Send + Sync>);
+pub struct Credential {
+    holds: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// `None` if it needs no leader.
+    confirmed_by: Option<Arc<dyn Swarm>>,
+}
 
 impl Credential {
     /// `state` is the version in which the client was authenticated.
     pub fn new(backend: &Backend, state: &dyn ClusterState, paths: &[&str], expires: Option<Timestamp>) -> Self {
         let (swarm, clock) = (Arc::clone(&backend.swarm), Arc::clone(&backend.clock));
         let terms = Terms::new(state, paths, expires);
-        Self(Arc::new(move || swarm.control().is_ok_and(|control| terms.hold(&*control.state(), clock()))))
+        let holds = Arc::new(move || swarm.control().is_ok_and(|control| terms.hold(&*control.state(), clock())));
+        Self { holds, confirmed_by: Some(Arc::clone(&backend.swarm)) }
     }
 
     /// Also ends when the state no longer meets a condition.
     #[must_use]
     pub fn and(self, backend: &Backend, holds: impl Fn(&dyn ClusterState) -> bool + Send + Sync + 'static) -> Self {
-        let swarm = Arc::clone(&backend.swarm);
-        Self(Arc::new(move || self.is_valid() && swarm.control().is_ok_and(|control| holds(&*control.state()))))
+        let (swarm, first) = (Arc::clone(&backend.swarm), self.holds);
+        let holds = Arc::new(move || first() && swarm.control().is_ok_and(|control| holds(&*control.state())));
+        Self { holds, confirmed_by: self.confirmed_by }
     }
 
+    /// For a client that has come through the node's own socket, which works without a leader.
+    #[must_use]
+    pub fn without_leader(self) -> Self {
+        Self { confirmed_by: None, ..self }
+    }
+
+    /// By this manager's state.
     pub fn is_valid(&self) -> bool {
-        self.0()
+        (self.holds)()
     }
 
-    /// Waits until it is no longer valid.
+    /// Waits until it is no longer valid, or cannot be confirmed.
     pub async fn ended(self) {
-        while self.is_valid() {
+        while self.is_valid() && self.is_confirmed().await {
             tokio::time::sleep(CHECK).await;
         }
+    }
+
+    async fn is_confirmed(&self) -> bool {
+        let Some(swarm) = &self.confirmed_by else { return true };
+        let Ok(control) = swarm.control() else { return false };
+        super::confirmed_state(&*control).await.is_ok()
     }
 
     /// The items that `stream` yields while this is valid, then an error: the stream must not look complete.
@@ -50,17 +70,18 @@ impl Credential {
     where
         E: Error + Send + Sync + 'static,
     {
-        futures_util::stream::try_unfold((self, Box::pin(stream)), |(credential, mut stream)| async {
-            let ended = || io::Error::other("the token has expired or was removed");
+        let start = (Box::pin(self.clone().ended()), self, Box::pin(stream));
+        futures_util::stream::try_unfold(start, |(mut end, credential, mut stream)| async {
+            let ended = || io::Error::other("the token has expired or was removed, or the manager has no leader");
             let item = tokio::select! {
                 biased;
+                () = &mut end => return Err(ended()),
                 item = stream.next() => item,
-                () = credential.clone().ended() => return Err(ended()),
             };
             if item.is_some() && !credential.is_valid() {
                 return Err(ended());
             }
-            Ok(item.transpose().map_err(io::Error::other)?.map(|item| (item, (credential, stream))))
+            Ok(item.transpose().map_err(io::Error::other)?.map(|item| (item, (end, credential, stream))))
         })
     }
 }
@@ -113,7 +134,7 @@ mod tests {
     async fn a_stream_ends_with_an_error_even_if_it_is_silent() {
         let is_valid = Arc::new(AtomicBool::new(true));
         let shared = Arc::clone(&is_valid);
-        let credential = Credential(Arc::new(move || shared.load(Ordering::SeqCst)));
+        let credential = Credential { holds: Arc::new(move || shared.load(Ordering::SeqCst)), confirmed_by: None };
         let one = || stream::iter([io::Result::Ok(1)]);
         let mut streams = [one().chain(one()).boxed(), one().chain(stream::pending()).boxed()]
             .map(|stream| Box::pin(credential.clone().limit(stream).map(Result::ok)));

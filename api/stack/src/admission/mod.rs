@@ -2,7 +2,6 @@
 
 #[cfg(test)]
 mod extension_tests;
-pub mod hosts;
 mod pod_security;
 mod review;
 #[cfg(test)]

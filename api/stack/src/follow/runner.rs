@@ -186,7 +186,12 @@ impl Looker {
         let follow = self.update(stack, |follow| follow).await?;
         let (Some(current), true) = (&follow.current, attempt(&follow) == own) else { return Ok(()) };
         let (sender, mut receiver) = mpsc::channel(MAX_REPORTS);
-        let deploying = async { self.deployer.deploy(&follow, self.order(stack, &follow, current)?, sender).await };
+        let deploying = async {
+            let order = self.order(stack, &follow, current)?;
+            let vault = order.vault.clone();
+            let deployed = self.deployer.deploy(&follow, order, sender).await;
+            deployed.map_err(|failure| Failure::new(failure.cause, vault.concealed(&failure.text)))
+        };
         let recording = async {
             let mut reports = Vec::new();
             while receiver.recv_many(&mut reports, MAX_REPORTS).await > 0 {

@@ -1,15 +1,15 @@
 //! What is beyond the limit but can be approved, and the right that each such thing needs.
 
+use skep_backend::ownership::{Claim, Denial};
 use skep_proto::digest::Digest;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Driver, Mount, Privileges};
 use skep_proto::model::host_options::HostOptions;
-use skep_proto::model::service::{PortConfig, Protocol};
 use skep_proto::model::stack::rights::{Right, RightKind as Kind};
 use skep_proto::reference::Parts;
 use skep_proto::template::task::is_template;
 
-use super::{PORTS, SLOT, Scope, Verdict, forbidden, unless};
+use super::{SLOT, Scope, Verdict, forbidden, unless};
 use crate::{StackError, Unattended};
 
 impl Scope<'_> {
@@ -53,21 +53,9 @@ impl Scope<'_> {
         }
     }
 
-    pub(super) fn port(&self, port: &PortConfig) -> Verdict {
-        let Some(number) = port.published.filter(|number| *number != 0 && !PORTS.contains(number)) else {
-            return Ok(());
-        };
-        let place = match port.address.filter(|address| !address.is_unspecified()) {
-            Some(address) => std::net::SocketAddr::new(address, number).to_string(),
-            None => number.to_string(),
-        };
-        let protocol = match port.protocol {
-            Protocol::Tcp => "",
-            Protocol::Udp => "/udp",
-            Protocol::Sctp => "/sctp",
-        };
-        let verdict = Err(format!("the port {number}: take a route, or a port from {PORTS:?}"));
-        self.or_right(Kind::Port, &format!("{place}{protocol}"), verdict)
+    pub(super) fn claim(&self, claim: &Claim) -> Verdict {
+        let Err(Denial { what, right }) = self.owners().judge(claim) else { return Ok(()) };
+        self.or_right(right.kind, &right.subject, Err(what))
     }
 
     pub(super) fn bind(&self, mount: &Mount) -> Verdict {

@@ -237,16 +237,20 @@ pub(crate) fn check_limited(
     let before = state.stack(stack).map_err(|error| error.to_string())?;
     let after = before.clone().with(change.clone()).protection;
     let present = before.protection.clone().or(policy(state, None).map_err(|error| error.to_string())?);
-    let is_of_file = before.protection.is_some() && before.protection == before.protection_in_file;
     let adds_nothing = before.protection.is_none() && after == Some(Policy { is_on: true, ..Policy::default() });
     match after == before.protection
         || adds_nothing
         || present.is_none_or(|policy| !policy.is_on)
-        || (is_repository && is_of_file)
+        || (is_repository && is_set_by_file(state, stack))
     {
         true => Ok(()),
         false => Err("an x-protect that changes the protection".to_owned()),
     }
+}
+
+/// Whether the stack's policy is that of its `x-protect`, and no command has changed it since.
+pub(crate) fn is_set_by_file(state: &dyn ClusterState, stack: &str) -> bool {
+    state.stack(stack).is_ok_and(|own| own.protection.is_some() && own.protection == own.protection_in_file)
 }
 
 /// Without those of `skep service run`.

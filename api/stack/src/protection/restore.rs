@@ -253,15 +253,11 @@ impl Run {
         .await
     }
 
-    /// A stack keeps the variables, rights and policy that it has now.
     async fn start(&self, point: &Point, restore: &Restore, is_resumed: bool) -> Result<(), StackError> {
         let adopt = |stored: Option<Stack>| {
-            let (mut stack, saved) = (stored.unwrap_or_else(|| Stack::new(&self.stack)), point.stack.clone());
-            if stack.variables.is_empty() && stack.rights.is_empty() {
-                (stack.variables, stack.rights) = (saved.variables, saved.rights);
-            }
-            if stack.protection.is_none() {
-                (stack.protection, stack.protection_in_file) = (saved.protection, saved.protection_in_file);
+            let present = stored.unwrap_or_else(|| Stack::new(&self.stack));
+            let (lacked_policy, mut stack) = (present.protection.is_none(), present.restored_from(&point.stack));
+            if lacked_policy {
                 // This cluster may have another name for it.
                 stack
                     .protection
@@ -378,11 +374,25 @@ fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
     notes.extend(later.map(|service| {
         format!("{} is not in the backup, and is removed; its storage stays", service.spec.annotations.name)
     }));
+    notes.extend(state.stack(stack).into_iter().flat_map(|present| returning_settings(&present, &point.stack)));
     if let (Some(url), None) = (&point.followed, state.document(&Follow::path(stack))) {
         notes.push(format!(
             "the stack followed a repository: `skep stack follow {stack} {}` continues that",
             quote(url)
         ));
+    }
+    notes
+}
+
+fn returning_settings(present: &Stack, saved: &Stack) -> Vec<String> {
+    let restored = present.clone().restored_from(saved);
+    let rights = Vec::from_iter((&restored.rights - &present.rights).iter().map(ToString::to_string));
+    let variables = Vec::from_iter(restored.variables.into_keys().filter(|name| !present.variables.contains_key(name)));
+    let named = [("rights", rights), ("variables", variables)].into_iter().filter(|(_, names)| !names.is_empty());
+    let mut notes =
+        Vec::from_iter(named.map(|(what, names)| format!("the backup's {what} return: {}", names.join(", "))));
+    if restored.protection != present.protection {
+        notes.push(format!("the backup's protection returns: `skep stack protection {}` shows it", present.name));
     }
     notes
 }

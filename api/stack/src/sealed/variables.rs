@@ -38,6 +38,14 @@ impl Vault {
         })
     }
 
+    /// The text with `${NAME}` in place of each variable's value. A very short value would match by chance.
+    pub fn concealed(&self, text: &str) -> String {
+        let mut variables = Vec::from_iter(self.variables.iter().filter(|(_, value)| value.len() >= 4));
+        // One value may be a part of another.
+        variables.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
+        variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(*value, &format!("${{{name}}}")))
+    }
+
     /// Reads a file of variables, which may be encrypted. `FILE.age` stands in for a missing `FILE`, and the stack's
     /// variables are a part of the `.env` of the `project` directory.
     ///

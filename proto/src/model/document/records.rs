@@ -91,6 +91,17 @@ pub struct Webhook {
     /// Seconds between two messages that say that the cluster is alive; 0 for none.
     #[serde(default)]
     pub every: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undelivered: Option<Undelivered>,
+}
+
+/// The messages for a webhook do not arrive.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Undelivered {
+    pub since: Timestamp,
+    /// Of the first attempt. It does not name the address, which may contain a secret.
+    pub error: String,
 }
 
 /// Why a workload of Kubernetes has no service, or an outdated one.

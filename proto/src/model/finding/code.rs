@@ -229,6 +229,11 @@ codes! {
         RepositoryUnreadable(Stack): "warning; failed after 15 minutes",
         /// Deploying a commit has failed.
         CommitNotDeployed(Stack): "failed; a warning for 15 minutes while it is tried again",
+        /// A stack that a token, a repository or a namespace's account may deploy has a host or a volume that
+        /// [belongs](tokens.md#owners) to another stack too.
+        OwnershipConflict(Stack): "warning",
+        /// The messages for a webhook do not arrive.
+        WebhookFailing(Document): "failed",
         /// A label or annotation has a [mistake](settings.md#mistakes).
         SettingInvalid(Service, Node, Document): "warning; failed if it leaves a route open",
         /// A [stored document](doctor.md#stored-documents) cannot be read.

@@ -28,6 +28,9 @@ pub struct Stack {
     pub variables: Variables,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rights: Rights,
+    /// The rights that an admin has taken away. No restore brings them back, also after `stack rm`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revoked: Rights,
     /// `None` for the cluster's default. Like the record of the storage, it outlives `stack rm`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protection: Option<Policy>,
@@ -64,6 +67,18 @@ impl Stack {
 
     pub fn path(name: &str) -> String {
         Kind::Stack.path(name, NAME)
+    }
+
+    /// Takes from a backup what the stack lacks. It keeps the variables, rights and policy that it has now.
+    #[must_use]
+    pub fn restored_from(mut self, saved: &Self) -> Self {
+        if self.variables.is_empty() && self.rights.is_empty() {
+            (self.variables, self.rights) = (saved.variables.clone(), &saved.rights - &self.revoked);
+        }
+        if self.protection.is_none() {
+            (self.protection, self.protection_in_file) = (saved.protection.clone(), saved.protection_in_file.clone());
+        }
+        self
     }
 
     #[must_use]

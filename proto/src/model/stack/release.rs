@@ -155,6 +155,13 @@ impl Release {
 }
 
 impl State {
+    /// For viewers and webhooks: the detail of a failure may quote a program's output.
+    pub fn withhold_details(&mut self) {
+        if let Self::Undoing(failure) | Self::Undone(failure) | Self::Failed(failure) = self {
+            crate::model::status::WITHHELD.clone_into(&mut failure.detail);
+        }
+    }
+
     /// Whether it has no verdict yet.
     pub fn is_open(&self) -> bool {
         matches!(self, Self::Running | Self::Undoing(_))

@@ -10,4 +10,4 @@ mod reason;
 
 pub use placement::{Filter, FilterCount, MissingDriver, NodeNames, Rejections, VolumeProblem};
 pub use pod::{ContainerRun, PodContainerState, PodContainerStatus, PodStatus, TaskPhase};
-pub use reason::Reason;
+pub use reason::{Reason, WITHHELD};

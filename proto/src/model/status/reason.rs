@@ -8,6 +8,9 @@ use super::{Rejections, VolumeProblem};
 use crate::labels::{START_TIMEOUT_LABEL, VOLUME_POLICY_LABEL};
 use crate::model::volume::EMPTY;
 
+/// In place of a detail, for viewers and webhooks.
+pub const WITHHELD: &str = "only an admin sees the details";
+
 /// A reason code with its subjects. A `detail` is free text, for display only.
 ///
 /// The JSON form is `Status.Reason` of the Docker API. The sentences are Docker's, swarmkit's or the kubelet's where
@@ -109,6 +112,39 @@ pub enum Reason {
 impl Reason {
     pub fn other(detail: impl Into<String>) -> Self {
         Self::Other { detail: detail.into() }
+    }
+
+    /// The same without free text, which may quote a program's output, a command or the value of an option.
+    #[must_use]
+    pub fn for_viewers(self) -> Self {
+        let withheld = |detail: String| if detail.is_empty() { detail } else { WITHHELD.to_owned() };
+        match self {
+            Self::ImageUnavailable { image, .. } => {
+                Self::ImageUnavailable { image, detail: format!("an image cannot be pulled: {WITHHELD}") }
+            }
+            Self::StartFailed { exit_code, detail } => Self::StartFailed { exit_code, detail: withheld(detail) },
+            Self::Exited { exit_code, is_out_of_memory, detail } => {
+                let detail = if is_out_of_memory { "OOMKilled".to_owned() } else { withheld(detail) };
+                Self::Exited { exit_code, is_out_of_memory, detail }
+            }
+            Self::Unhealthy { is_out_of_memory, detail } => {
+                Self::Unhealthy { is_out_of_memory, detail: withheld(detail) }
+            }
+            Self::Other { detail } => Self::Other { detail: withheld(detail) },
+            Self::NotAllocated { .. }
+            | Self::NoSuitableNode { .. }
+            | Self::VolumeUnavailable { .. }
+            | Self::VolumeMoving { .. }
+            | Self::VolumeMoveInterrupted { .. }
+            | Self::VolumeRecovering { .. }
+            | Self::DisruptionBudget { .. }
+            | Self::BindSourceMissing { .. }
+            | Self::VolumeMissing { .. }
+            | Self::DataMissing { .. }
+            | Self::RunsAsRoot { .. }
+            | Self::NotListening { .. }
+            | Self::BadAnswer { .. } => self,
+        }
     }
 
     /// Whether the task continues by itself when a transfer of its volume is complete.

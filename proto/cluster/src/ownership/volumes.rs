@@ -1,0 +1,104 @@
+//! Which stack has each volume, and the protection that an admin has given it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::document::Kind;
+use skep_proto::model::protection::{self, Protection};
+use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::storage::{Origin, SLOT, Storage};
+use skep_proto::model::{ClusterVolume, Labels, Service};
+
+use crate::state::ClusterState;
+
+pub(super) struct Volumes {
+    /// Each stack with the storage that it declares, or has declared.
+    pub declared: Vec<(String, Storage)>,
+    services: Vec<Arc<Service>>,
+    records: Vec<Arc<ClusterVolume>>,
+}
+
+impl Volumes {
+    pub fn of(state: &dyn ClusterState) -> Self {
+        let (services, mut declared) = (state.services(), Vec::new());
+        for stack in state.documents(&Kind::Stack.prefix()).iter().filter_map(|one| one.read::<Stack>().ok()) {
+            declared.extend(stack.storage.entries.into_iter().map(|entry| (stack.name.clone(), entry)));
+        }
+        // `docker stack deploy` and kubectl write no record of storage.
+        for service in &services {
+            let Some(stack) = service.spec.annotations.labels.get(STACK_LABEL) else { continue };
+            declared.extend(Storage::of_service(&service.spec).map(|entry| (stack.clone(), entry)));
+        }
+        declared.retain(|(_, entry)| entry.origin != Origin::External && entry.volume().is_some());
+        Self { declared, services, records: state.volumes() }
+    }
+
+    pub fn is_foreign(&self, volume: &str, stack: &str) -> bool {
+        let owners = self.declared.iter().filter(|(_, entry)| entry.is_in(volume)).map(|(owner, _)| owner.as_str());
+        let owners = BTreeSet::from_iter(owners);
+        let is_mounted = self.mounts(volume, stack).next().is_some();
+        if !owners.is_empty() {
+            // One that two stacks have stays with both while they mount it.
+            return !owners.contains(stack) || (owners.len() > 1 && !is_mounted);
+        }
+        // Nobody declares it, or a release before 0.5.0 has removed its stack. Then only the names of its last services
+        // are known, and `shop_old_web` may have been one of `shop_old`.
+        let is_own = |user: &str| match self.services.iter().find(|service| service.spec.annotations.name == user) {
+            Some(service) => service.spec.annotations.is_of(stack),
+            None => user.strip_prefix(&format!("{stack}_")).is_some_and(|key| is_mounted || !key.contains('_')),
+        };
+        let mut users = self.records.iter().filter(|record| record.name() == volume).flat_map(|record| &record.users);
+        let mut others = self.services.iter().filter(|service| !service.spec.annotations.is_of(stack));
+        users.any(|user| !is_own(&user.service))
+            || (!is_mounted
+                && others.any(|service| service.spec.mounts().any(|mount| is_name_of(&mount.source, volume))))
+    }
+
+    /// The first of the labels, as `KEY=VALUE`, that protects the volume less than its stack's policy or an admin's
+    /// setting does, and less than its labels do now.
+    pub fn weakening(&self, volume: &str, labels: &Labels, stack: &str, state: &dyn ClusterState) -> Option<String> {
+        let policy = state.policy(stack).ok().flatten().filter(|policy| policy.is_on);
+        let records = self.records.iter().filter(|record| is_name_of(volume, record.name()));
+        let settings = Labels::from_iter(records.flat_map(|record| record.settings.clone()));
+        if policy.is_none() && settings.is_empty() {
+            return None;
+        }
+        let inherited = policy.map(|policy| policy.for_volumes()).unwrap_or_default();
+        let with = |own: &Labels| {
+            Protection::of(
+                &inherited
+                    .iter()
+                    .chain(own)
+                    .chain(&settings)
+                    .map(|(key, value)| (key.clone(), value.clone()))
+                    .collect(),
+            )
+        };
+        let present = self.mounts(volume, stack).flatten().map(|(key, value)| (key.clone(), value.clone())).collect();
+        let (set, now) = (with(&Labels::new()), with(&present));
+        let weakens = |(key, value): &(&String, &String)| {
+            let mut changed = present.clone();
+            changed.insert((*key).clone(), (*value).clone());
+            protection::is_label(key)
+                && with(&[((*key).clone(), (*value).clone())].into()).is_weaker_than(&set)
+                && with(&changed).is_weaker_than(&now)
+        };
+        labels.iter().find(weakens).map(|(key, value)| format!("{key}={value}"))
+    }
+
+    /// The labels of each mount of the volume in the stack's services.
+    fn mounts<'a>(&'a self, volume: &'a str, stack: &'a str) -> impl Iterator<Item = &'a Labels> {
+        static NONE: Labels = Labels::new();
+        let own = self.services.iter().filter(move |service| service.spec.annotations.is_of(stack));
+        let mounts =
+            own.flat_map(|service| service.spec.mounts()).filter(move |mount| is_name_of(&mount.source, volume));
+        mounts.map(|mount| mount.volume.as_ref().map_or(&NONE, |options| &options.labels))
+    }
+}
+
+/// Whether the source of a mount is the volume, in any slot.
+fn is_name_of(source: &str, volume: &str) -> bool {
+    let slot = source.split_once(SLOT).and_then(|(before, after)| volume.strip_prefix(before)?.strip_suffix(after));
+    source == volume || slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
+}
