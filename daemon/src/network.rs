@@ -157,6 +157,23 @@ impl NetworkLayer for ClusterNetwork {
         Ok(sandbox(&made, request.owner, &self.view()))
     }
 
+    async fn rejoin(
+        &self,
+        owner: Owner,
+        bridges: Vec<skep_runner::network::BridgeJoin>,
+    ) -> Result<Sandbox, SandboxError> {
+        let mut request = SandboxRequest::new(owner);
+        request.join(bridges);
+        let added = specification(&request, &self.dns)?;
+        let mut spec = self.layer.specification(&added.id).map_err(error)?;
+        // A task has no other bridge than the default one, and no options of its own.
+        spec.bridges.retain(|attachment| attachment.bridge == skep_network::DEFAULT_BRIDGE);
+        spec.bridges.extend(added.bridges);
+        spec.link_options = added.link_options;
+        let made = self.layer.reshape_sandbox(spec).await.map_err(error)?;
+        Ok(sandbox(&made, owner, &self.view()))
+    }
+
     async fn delete_sandbox(&self, owner: Owner) -> Result<(), SandboxError> {
         self.layer.delete_sandbox(&sandbox_id(owner)).await.map_err(error)
     }

@@ -43,3 +43,13 @@ refused() {
   echo "client $?, container $(docker inspect -f '{{.State.Status}} {{.State.ExitCode}}' refused 2>/dev/null)"
   docker rm -fv refused >/dev/null 2>&1
 }
+
+# Starts the project of the current folder: with Compose on Docker, and as a stack on skep.
+deploy() {
+  if [[ $DOCKER_HOST == */lab/* ]]; then
+    docker node ls || docker swarm init --advertise-addr eth0
+    "$SKEP" apply
+  else
+    docker compose up -d --wait
+  fi >"$HOME/deploy.log" 2>&1 || cat "$HOME/deploy.log"
+}

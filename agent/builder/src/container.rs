@@ -304,6 +304,7 @@ fn config(
         task: None,
         console_size: (0, 0),
         origin: None,
+        identity: None,
         volume_driver: String::new(),
         posted: String::new(),
     })

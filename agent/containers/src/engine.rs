@@ -196,7 +196,11 @@ impl Engine for NodeEngine {
     }
 
     async fn wait(&self, reference: &Reference, condition: WaitCondition) -> Result<WaitHandle, EngineError> {
-        self.wait(self.find(reference)?, condition)
+        self.find(reference).and_then(|id| self.wait(id, condition)).or_else(|error| {
+            let code = reference.parse().ok().and_then(|id| self.runner.containers.exit_code_of_departed(id));
+            let code = code.ok_or(error)?;
+            Ok(Box::pin(async move { Ok((code, String::new())) }))
+        })
     }
 
     async fn attach(&self, reference: &Reference, request: AttachStreams) -> Result<Attached, EngineError> {

@@ -42,8 +42,8 @@ impl Subject {
     fn of(container: &Container) -> Self {
         let config = &container.config;
         let mut attributes = container.process.labels.clone();
-        attributes.insert("name".to_owned(), config.name.clone());
-        attributes.insert("image".to_owned(), config.spec.image.clone());
+        attributes.insert("name".to_owned(), config.shown_name().to_owned());
+        attributes.insert("image".to_owned(), config.shown_image().to_owned());
         let networks = match &config.network {
             NetworkMode::Bridge => vec!["bridge".to_owned()],
             NetworkMode::Networks(all) => all.iter().map(|n| n.network.clone()).collect(),

@@ -64,6 +64,7 @@ impl NodeEngine {
         self.runner.containers.warm_up();
         let mut warnings = Vec::from_iter(apparmor::warning(&config));
         warnings.extend(shared_binds::warnings(&config.spec.mounts).await);
+        warnings.extend(config.spec.mounts.iter().find_map(|mount| mount.lacks_on_node()).map(str::to_owned));
         self.pin_networks(&mut config).await?;
         warnings.extend(self.prefer_stack_networks(&mut config).await);
         match self.planned_connection(&config).await? {

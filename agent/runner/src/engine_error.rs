@@ -84,7 +84,11 @@ pub fn volume(error: VolumeError) -> EngineError {
         | VolumeError::Immovable { .. } => EngineError::Conflict(error.to_string()),
         // The client needs the kernel's reason to correct its request.
         VolumeError::Mount { .. } => {
-            let text = chain(&error);
+            // Scripts look for the words as Docker has them.
+            let text = match chain(&error).split(" (os error").next().and_then(|text| text.rsplit_once(": ")) {
+                Some((context, reason)) => format!("{context}: {}", reason.to_lowercase()),
+                None => chain(&error),
+            };
             internal(text, error)
         }
         VolumeError::Plugin { .. } => internal(error.to_string(), error),

@@ -53,6 +53,16 @@ impl SandboxRequest {
             no_ipv6: false,
         }
     }
+
+    /// Adds bridges to a task's own networks, which keep the default route.
+    pub fn join(&mut self, bridges: Vec<BridgeJoin>) {
+        self.link_options.extend(bridges.iter().map(|join| LinkOptions {
+            network: LinkedNetwork::Bridge(join.bridge.clone()),
+            gateway_priority: -1,
+            sysctls: Vec::new(),
+        }));
+        self.bridges.extend(bridges);
+    }
 }
 
 /// Settings of a link.
@@ -102,6 +112,20 @@ pub struct BridgeJoin {
     pub names: Vec<String>,
     /// Requested Ethernet address; the network layer chooses one otherwise.
     pub mac: Option<[u8; 6]>,
+}
+
+impl BridgeJoin {
+    /// Those that a client has added to an applied container.
+    pub fn of_identity(config: &skep_proto::model::engine::ContainerConfig) -> Vec<Self> {
+        let Some(identity) = &config.identity else { return Vec::new() };
+        let joined = identity.joined.iter().map(|endpoint| Self {
+            bridge: endpoint.network.clone(),
+            addresses: endpoint.addresses.clone(),
+            names: [&identity.name, &config.id.short()].into_iter().chain(&endpoint.aliases).cloned().collect(),
+            mac: endpoint.mac,
+        });
+        joined.collect()
+    }
 }
 
 /// A sandbox that exists.
@@ -255,6 +279,12 @@ pub trait NetworkLayer: Send + Sync + 'static {
     /// # Cancel safety
     /// A dropped call continues.
     async fn reshape_sandbox(&self, request: SandboxRequest) -> Result<Sandbox, SandboxError>;
+
+    /// Replaces the bridges that were [added](SandboxRequest::join) to the sandbox of a task.
+    ///
+    /// # Cancel safety
+    /// A dropped call continues.
+    async fn rejoin(&self, owner: Owner, bridges: Vec<BridgeJoin>) -> Result<Sandbox, SandboxError>;
 
     /// Deletes a sandbox if it exists. Its ports and addresses are free when this returns.
     async fn delete_sandbox(&self, owner: Owner) -> Result<(), SandboxError>;

@@ -111,6 +111,7 @@ fn config(words: &[&str]) -> ContainerConfig {
         task: None,
         console_size: (0, 0),
         origin: None,
+        identity: None,
         volume_driver: String::new(),
         posted: String::new(),
     }

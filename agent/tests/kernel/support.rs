@@ -93,6 +93,14 @@ impl NetworkLayer for Namespaces {
         Ok(sandbox)
     }
 
+    async fn rejoin(
+        &self,
+        owner: Owner,
+        bridges: Vec<skep_runner::network::BridgeJoin>,
+    ) -> Result<Sandbox, SandboxError> {
+        self.create_sandbox(SandboxRequest { bridges, ..SandboxRequest::new(owner) }).await
+    }
+
     async fn reshape_sandbox(&self, request: SandboxRequest) -> Result<Sandbox, SandboxError> {
         self.create_sandbox(request).await
     }

@@ -88,7 +88,10 @@ impl Scope {
         // Past tasks and the containers that a stack has taken over must not be started again.
         list.retain(|one| {
             let is_applied = one.labels.get(PROJECT_LABEL).is_some_and(|project| projects.contains(&**project));
-            !is_applied || one.state == "running" || current.contains_key(&one.id)
+            !is_applied
+                || !one.labels.contains_key(SERVICE_LABEL)
+                || one.state == "running"
+                || current.contains_key(&one.id)
         });
         list.extend(of_nodes(app, nodes, query).await?.into_iter().filter(|one| current.contains_key(&one.id)));
         for one in list.iter_mut() {
@@ -150,11 +153,14 @@ fn has_label(labels: &Labels, wanted: &str) -> bool {
     }
 }
 
+/// For containers without an identity: those with Swarm's life cycle, and those on nodes of earlier releases.
 fn show_as(container: &mut ContainerSummary, name: &str, service: &Service) {
     container.names = vec![format!("/{name}")];
-    container
-        .ports
-        .extend(service.endpoint.ports.iter().filter(|port| port.mode == PublishMode::Ingress).map(show_port));
+    for port in service.endpoint.ports.iter().filter(|port| port.mode == PublishMode::Ingress).map(show_port) {
+        let is_same = |other: &Port| (other.private_port, &other.kind) == (port.private_port, &port.kind);
+        container.ports.retain(|other| !(is_same(other) && [0, port.public_port].contains(&other.public_port)));
+        container.ports.push(port);
+    }
 }
 
 fn is_applied(state: &dyn ClusterState, project: &str) -> bool {
@@ -186,7 +192,9 @@ pub(crate) fn applied_project(labels: &Labels) -> Option<&String> {
 
 /// Refuses the containers, volumes and networks that `docker compose up` and `run` would create beside a stack.
 pub(crate) async fn check_creation(app: &App, labels: &Labels) -> Result<(), ApiError> {
-    let Some(project) = labels.get(PROJECT_LABEL) else { return Ok(()) };
+    // Installers set the project's label alone, to group their own containers with it.
+    let is_of_compose = labels.keys().any(|key| key.starts_with(COMPOSE_LABELS) && key != PROJECT_LABEL);
+    let Some(project) = labels.get(PROJECT_LABEL).filter(|_| is_of_compose) else { return Ok(()) };
     let is_applied = match app.control() {
         Ok(control) => is_applied(&*control.state(), project),
         Err(_) => app

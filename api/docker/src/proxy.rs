@@ -51,7 +51,7 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
         },
         (Some("exec"), Some(id)) => app.backend.locate_exec(id).await,
         (Some("commit"), None) => match parameter(&request, "container") {
-            Some(id) => app.backend.locate_container(&id).await,
+            Some(id) => app.backend.locate_any(&id).await,
             None => Ok(Location::Here),
         },
         (Some("build"), _) => match parameter(&request, "node") {
@@ -73,7 +73,9 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
 /// even to this node, whose routes have read the path already.
 async fn locate_named(app: &App, name: &str, request: &mut Request) -> Result<Location, ControlError> {
     // `docker rm` is for the container that Compose has left.
-    if request.method() == Method::DELETE && app.engine().container(name).await.is_ok() {
+    if request.method() == Method::DELETE
+        && app.engine().container(name).await.is_ok_and(|own| own.config.identity.is_none())
+    {
         return Ok(Location::Here);
     }
     let Some(found) = app.backend.locate_named(name).await? else { return Ok(Location::Here) };
@@ -106,7 +108,7 @@ pub(crate) async fn forward_json(
     path: &str,
     body: &serde_json::Value,
 ) -> Result<Option<Response>, ApiError> {
-    let Location::Node(node) = app.backend.locate_container(container).await? else { return Ok(None) };
+    let Location::Node(node) = app.backend.locate_any(container).await? else { return Ok(None) };
     let request = http::Request::post(format!("/v{}{path}", PEER_VERSION.min(version)))
         .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/json"))
         .body(Body::from(body.to_string()))

@@ -83,6 +83,21 @@ impl Backend {
         join_all(searches).await.into_iter().flatten().collect()
     }
 
+    /// Warns of the images whose tags were built, loaded or tagged again since the service was pinned to them.
+    pub async fn outdated_pins(&self, spec: &ServiceSpec) -> Vec<String> {
+        let pinned = spec.task.containers.iter().filter_map(|container| container.image.split_once('@'));
+        let pinned = BTreeMap::from_iter(pinned.map(|(tag, digest)| (tag.to_owned(), digest)));
+        let present = self.local_digests(&Vec::from_iter(pinned.keys().cloned())).await;
+        let name = &spec.annotations.name;
+        let warn = |(tag, _): (&String, _)| {
+            format!(
+                "service {name} stays with the image that it is pinned to, although {tag} names a newer one: run that with \
+                 `docker service update --image {tag} {name}`"
+            )
+        };
+        present.iter().filter(|(tag, digest)| pinned[*tag] != *digest).map(warn).collect()
+    }
+
     /// Whether a node has the image. No registry is asked.
     pub async fn has_copy(&self, reference: &str) -> bool {
         !self.copies(reference).await.is_empty()

@@ -36,10 +36,28 @@ impl Backend {
             (Err(EngineError::NoSuchContainer(_)), Ok(control)) => {
                 crate::container_names::find(&*control.state(), name)
             }
+            // The container that has the name now may be on another node.
+            (Ok(own), Ok(control))
+                if own.config.identity.as_ref().is_some_and(|own| own.name == name.trim_start_matches('/')) =>
+            {
+                crate::container_names::find(&*control.state(), name)
+            }
             (Ok(own), Ok(control)) if own.state.pid == 0 && own.config.spec.labels.contains_key(PROJECT_LABEL) => {
                 crate::container_names::find_successor(&*control.state(), name, &own)
             }
             _ => Ok(None),
+        }
+    }
+
+    /// Finds a container by anything that names it, for a request that its node reads as it is.
+    ///
+    /// # Errors
+    /// Those of [`Self::locate_container`] and [`Self::locate_named`].
+    pub async fn locate_any(&self, reference: &str) -> Result<Location, ControlError> {
+        match self.locate_named(reference).await? {
+            Some(found) if self.node() == Some(found.node) => Ok(Location::Here),
+            Some(found) => Ok(Location::Node(found.node)),
+            None => self.locate_container(reference).await,
         }
     }
 

@@ -52,6 +52,9 @@ pub struct ContainerConfig {
     /// What the node's history says of a task's container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<super::history::Origin>>,
+    /// Only the container of an applied service has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Box<super::identity::Identity>>,
     /// Rows and columns of the terminal at each start; zeros for none.
     #[serde(default)]
     pub console_size: (u16, u16),

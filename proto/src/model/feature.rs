@@ -91,6 +91,8 @@ pub enum Feature {
     MeasuredLoss,
     /// A failover restarts its stack, and judges a copy by its data and by the time in which the owner could write.
     Reboots,
+    /// Tasks stay when only the order of their mounts changes.
+    MountOrder,
 }
 
 impl Feature {
@@ -129,7 +131,8 @@ impl Feature {
             | Self::Phases
             | Self::JudgedAnswers
             | Self::MeasuredLoss
-            | Self::Reboots => 17,
+            | Self::Reboots
+            | Self::MountOrder => 17,
         }
     }
 

@@ -15,11 +15,25 @@ pub fn keeps_tasks(
     supports: impl Fn(Feature) -> bool,
     is_open: impl Fn(&str) -> bool,
 ) -> bool {
+    let [old, new] = &[old, new]
+        .map(|spec| if supports(Feature::MountOrder) { with_sorted_mounts(spec) } else { Cow::Borrowed(spec) });
     let same = if supports(Feature::Documents) { same_tasks_apart_from_names } else { same_tasks };
     let needs_link =
         |spec: &ServiceSpec| uses_mesh_alone(spec, supports(Feature::Gateway) && spec.has_routes(), &is_open);
     (same(old, new) || (supports(Feature::Protection) && same_tasks_apart_from_protection(old, new, same)))
         && (!supports(Feature::MeshLink) || needs_link(old) == needs_link(new))
+}
+
+/// Docker's client sorts the mounts in each update. A node mounts them by the depth of their targets anyway.
+fn with_sorted_mounts(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
+    if spec.task.containers.iter().all(|container| container.mounts.is_sorted_by_key(|mount| &mount.target)) {
+        return Cow::Borrowed(spec);
+    }
+    let mut spec = spec.clone();
+    for container in &mut spec.task.containers {
+        container.mounts.sort_by(|a, b| a.target.cmp(&b.target));
+    }
+    Cow::Owned(spec)
 }
 
 /// Whether tasks created from `old` can stay when `new` comes into force. A job is executed again after any change

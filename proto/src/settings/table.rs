@@ -177,6 +177,8 @@ table! {
         "With `false`, a release of a Compose file does not fail for errors that the service answers on its routes";
     CONTAINER_NAME_LABEL = "skep.container-name", [Service], Text("a name"), "", Stack,
         "A name for the container of its task; `container_name` of a Compose file sets it";
+    EXPOSE_LABEL = "skep.expose", [Service], Text("ports, separated by commas"), "", Stack,
+        "Ports that inspections of its containers show without publishing them; `expose` of a Compose file sets it";
     REACHABLE_LABEL = "skep.reachable", [Service], Choice(&["healthy", "started"]), "healthy", Stack,
         "With `started`, the service's name and published ports lead to tasks that are not ready, while there is no other; the default of services that restart in place";
     REBALANCE_LABEL = "skep.rebalance", [Service], Choice(&["auto", "once"]), "", Stack,

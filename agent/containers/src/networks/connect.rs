@@ -174,6 +174,9 @@ impl NodeEngine {
     }
 
     pub(crate) async fn connect_network(&self, id: ContainerId, wanted: NetworkEndpoint) -> Result<(), EngineError> {
+        if let Some(network) = self.joinable(&self.inspect(id)?, &wanted.network) {
+            return self.set_joined(id, &network, Some(wanted)).await;
+        }
         let _lock = self.runner.lock(Owner::Container(id)).await;
         let container = self.runner.containers.inspect(id).map_err(errors::container)?;
         let local = self.networks();
@@ -219,6 +222,9 @@ impl NodeEngine {
     }
 
     pub(crate) async fn disconnect_network(&self, id: ContainerId, reference: &str) -> Result<(), EngineError> {
+        if let Some(network) = self.joinable(&self.inspect(id)?, reference) {
+            return self.set_joined(id, &network, None).await;
+        }
         let _lock = self.runner.lock(Owner::Container(id)).await;
         let container = self.runner.containers.inspect(id).map_err(errors::container)?;
         let local = self.networks();

@@ -6,6 +6,7 @@ pub mod attachments;
 mod bridge_options;
 mod connect;
 mod endpoint_options;
+mod joined;
 pub(super) mod plan;
 mod references;
 mod sharing_options;

@@ -184,9 +184,9 @@ pub fn gateways(networks: &[LocalNetwork]) -> Vec<IpAddr> {
 pub fn show(mut container: Container, sandboxes: &[Sandbox], networks: &[LocalNetwork]) -> Container {
     let published = container.config.ports.iter().map(|port| (port.protocol, port.container_port));
     let mut known: HashSet<_> = container.exposed.iter().copied().collect();
-    container
-        .exposed
-        .extend(published.chain(container.config.exposed.iter().copied()).filter(|port| known.insert(*port)));
+    let of_file = container.config.identity.iter().flat_map(|identity| &identity.exposed);
+    let declared = container.config.exposed.iter().chain(of_file).copied();
+    container.exposed.extend(published.chain(declared).filter(|port| known.insert(*port)));
     let owner = Owner::of(&container.config);
     let sandbox = sandboxes.iter().find(|s| s.owner == owner).filter(|_| is_live(container.state.status));
     container.ports = sandbox.map(open_ports).unwrap_or_default();
@@ -233,7 +233,11 @@ fn endpoints(config: &ContainerConfig, sandbox: &Sandbox, networks: &[LocalNetwo
 }
 
 fn aliases(config: &ContainerConfig, network: &str, id: &str) -> Vec<String> {
-    let NetworkMode::Networks(endpoints) = &config.network else { return Vec::new() };
+    let endpoints = match (&config.network, &config.identity) {
+        (NetworkMode::Networks(endpoints), _) => endpoints,
+        (_, Some(identity)) => &identity.joined,
+        _ => return Vec::new(),
+    };
     let own = endpoints.iter().find(|e| e.network == network || e.network == id);
     own.map(|e| e.aliases.clone()).unwrap_or_default()
 }

@@ -27,6 +27,9 @@ use crate::runtime::sysctl;
 /// Name prefix of directories that are being deleted.
 pub(super) const TRASH: &str = "removed-";
 
+/// How long the exit code of a container is known after its automatic removal.
+const REMEMBERED: std::time::Duration = std::time::Duration::from_secs(5);
+
 impl Containers {
     /// Creates a container: its directory, its record, and the content of its new volumes.
     ///
@@ -269,11 +272,28 @@ impl Containers {
         });
         run_state.removed = true;
         drop(entry.take_queued_clients());
+        if entry.read(|record| record.config.auto_remove) {
+            self.note_departure(id, entry.progress.borrow().last.0);
+        }
         self.remove_from_index(&entry);
         self.remove_execs(id);
         entry.progress.send_modify(|p| p.removed = true);
         self.publish(id, EventKind::Destroy);
         Ok(())
+    }
+
+    fn note_departure(&self, id: ContainerId, exit_code: i32) {
+        let mut index = self.inner.index.write().expect("nothing panics while it holds the lock");
+        let expired = index.departed.partition_point(|(_, at, _)| at.elapsed() > REMEMBERED);
+        index.departed.drain(..expired);
+        index.departed.push_back((id, std::time::Instant::now(), exit_code));
+    }
+
+    /// The exit code of a container that has just removed itself. Clients such as Ansible wait for a container only
+    /// after its start, and count on the time that Docker needs for the removal.
+    pub fn exit_code_of_departed(&self, id: ContainerId) -> Option<i32> {
+        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        index.departed.iter().find(|(other, at, _)| *other == id && at.elapsed() <= REMEMBERED).map(|(.., code)| *code)
     }
 
     /// Waits until `condition` holds. The subscription exists when this returns; the future returns exit code and error

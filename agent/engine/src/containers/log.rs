@@ -43,7 +43,7 @@ impl Record {
         let process = &self.process;
         Subject {
             id: self.config.id.to_string(),
-            name: self.config.name.clone(),
+            name: self.config.shown_name().to_owned(),
             image_name: self.config.spec.image.clone(),
             image_id: self.image_id.clone(),
             command: std::iter::once(&process.path)

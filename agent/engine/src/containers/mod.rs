@@ -19,6 +19,7 @@ mod filesystem;
 mod freeze;
 mod health;
 mod history;
+mod identity;
 mod intent;
 mod joined;
 mod lease;
@@ -295,6 +296,8 @@ struct Inner {
 struct Index {
     by_id: HashMap<ContainerId, Arc<Entry>>,
     by_name: HashMap<String, ContainerId>,
+    /// The containers that have just removed themselves, oldest first, each with the time and its exit code.
+    departed: std::collections::VecDeque<(ContainerId, std::time::Instant, i32)>,
 }
 
 impl Containers {
@@ -386,7 +389,7 @@ impl Containers {
         self.inner.index.read().expect("nothing panics while it holds the lock").by_id.contains_key(&id)
     }
 
-    /// Finds a container by id, name or unique id prefix, in Docker's order.
+    /// Finds a container by id, name, the name of its identity, or unique id prefix, in Docker's order.
     ///
     /// # Errors
     /// [`ContainerError::NotFound`], and [`ContainerError::Invalid`] for an ambiguous prefix.
@@ -399,6 +402,11 @@ impl Containers {
         if let Some(id) = index.by_name.get(reference) {
             return Ok(*id);
         }
+        drop(index);
+        if let Some(id) = self.with_identity(reference).last() {
+            return Ok(*id);
+        }
+        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
         let prefix = reference.to_ascii_lowercase();
         let mut found = index.by_id.keys().filter(|id| !prefix.is_empty() && id.to_string().starts_with(&prefix));
         match (found.next(), found.next()) {

@@ -13,8 +13,11 @@ use crate::runtime::mount_namespace::{self, MountNamespace};
 impl Containers {
     /// Gives the running containers that mount `source` the file that is there now. Blocks.
     pub fn rebind(&self, source: &Path) {
+        // `/var/run` leads to `/run`, and Docker's socket may be a link.
+        let resolved = source.canonicalize().ok();
+        let is_source = |path: &Path| path == source || (resolved.is_some() && path.canonicalize().ok() == resolved);
         for container in self.list(false) {
-            for mount in container.mounts.iter().filter(|mount| mount.kind == "bind" && mount.source == source) {
+            for mount in container.mounts.iter().filter(|mount| mount.kind == "bind" && is_source(&mount.source)) {
                 if let Err(error) = replace(container.state.pid, mount) {
                     let path = &mount.target;
                     tracing::warn!(container.id = %container.config.id, path, %error, "a container keeps an old socket");

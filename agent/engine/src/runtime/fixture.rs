@@ -25,6 +25,7 @@ pub fn config() -> ContainerConfig {
         task: None,
         console_size: (0, 0),
         origin: None,
+        identity: None,
         volume_driver: String::new(),
         posted: String::new(),
     }

@@ -67,7 +67,11 @@ impl Check {
 
     /// The delay before the next probe of a container that has run for `ran`.
     pub fn pause(&self, status: HealthStatus, ran: Duration) -> Duration {
-        if status == HealthStatus::Starting && ran < self.start_period { self.start_interval } else { self.interval }
+        match self.start_period.saturating_sub(ran) {
+            // A start interval ends with the period, however long it is (moby#46747).
+            rest if status == HealthStatus::Starting && !rest.is_zero() => self.start_interval.min(rest),
+            _ => self.interval,
+        }
     }
 
     /// Records a result. `ran` is the container's running time when the probe began.
@@ -209,8 +213,9 @@ mod tests {
 
     #[test]
     fn the_start_interval_applies_only_during_the_start_period() {
-        let pauses = [(Starting, 9), (Starting, 10), (Healthy, 1)].map(|(s, ran)| check().pause(s, SECOND * ran));
-        assert_eq!(pauses, [SECOND * 5, SECOND * 30, SECOND * 30]);
+        let pauses =
+            [(Starting, 0), (Starting, 9), (Starting, 10), (Healthy, 1)].map(|(s, ran)| check().pause(s, SECOND * ran));
+        assert_eq!(pauses, [SECOND * 5, SECOND, SECOND * 30, SECOND * 30]);
     }
 
     #[test]

@@ -94,6 +94,7 @@ impl Node {
             task: None,
             console_size: (0, 0),
             origin: None,
+            identity: None,
             volume_driver: String::new(),
             posted: String::new(),
         }

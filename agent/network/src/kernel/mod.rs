@@ -274,6 +274,15 @@ impl NodeNetwork {
             .unwrap_or(Err(NetworkError::Stopped))
     }
 
+    /// What a sandbox was last created or reshaped with.
+    ///
+    /// # Errors
+    /// [`NetworkError::UnknownSandbox`].
+    pub fn specification(&self, id: &SandboxId) -> Result<SandboxSpec, NetworkError> {
+        let known = self.inner.state().records.get(id).map(|record| record.spec.clone());
+        known.ok_or_else(|| NetworkError::UnknownSandbox { id: id.to_string() })
+    }
+
     /// All sandboxes, ordered by id.
     pub async fn sandboxes(&self) -> Vec<Sandbox> {
         let (live, resolv_conf) = (self.inner.live.all(), state::node_resolv_conf());

@@ -15,6 +15,7 @@ use futures_util::future::{BoxFuture, join_all, select_all};
 use skep_engine::containers::{ContainerError, WaitCondition};
 use skep_proto::chain;
 use skep_proto::model::engine::{Container, ContainerConfig};
+use skep_proto::model::identity::Identity;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::pod::{PodContainer, Role};
 use skep_proto::model::status::{PodStatus, Reason};
@@ -29,7 +30,7 @@ use super::pod::{self, Member, Probed};
 use super::restart::NextRestart;
 use super::{NodeExecutor, Prepared, errors, plan, resources};
 use crate::executor::{Containers, ExecutorError, Exit, Running, Seen, TaskUnit};
-use skep_runner::network::Sandbox;
+use skep_runner::network::{BridgeJoin, Sandbox};
 use skep_runner::{Connection, Owner, RunError, Start, is_live};
 
 /// Docker's grace between the stop signal and SIGKILL.
@@ -109,6 +110,27 @@ impl NodeExecutor {
         }
     }
 
+    /// Containers of earlier releases were created without one.
+    pub(super) fn adopt_identity(&self, unit: &TaskUnit) {
+        let (containers, id) = (&self.runner.containers, unit.container_id(0));
+        if unit.task.desired <= TaskState::Running
+            && unit.compose_service().is_some()
+            && containers.inspect(id).is_ok_and(|container| container.config.identity.is_none())
+            && let Some(identity) = Identity::of(&unit.spec, unit.task.slot)
+        {
+            // It may have been removed in the meantime.
+            let _ = containers.set_identity(id, identity);
+        }
+    }
+
+    /// The node's networks that a client has connected the task's container to, as far as they still exist.
+    pub(super) fn joined_bridges(&self, unit: &TaskUnit) -> Vec<BridgeJoin> {
+        let Ok(container) = self.runner.containers.inspect(unit.container_id(0)) else { return Vec::new() };
+        let mut joined = BridgeJoin::of_identity(&container.config);
+        joined.retain(|join| self.runner.network.bridges().iter().any(|bridge| bridge.name == join.bridge));
+        joined
+    }
+
     pub(super) async fn create_container(
         &self,
         unit: &TaskUnit,
@@ -126,6 +148,7 @@ impl NodeExecutor {
         for warning in self.runner.create(config, &prepared.images[index]).await? {
             tracing::warn!(task.id = %unit.task.id, warning, "a task runs without one of its limits");
         }
+        self.runner.containers.retire_namesakes(unit.container_id(index));
         Ok(())
     }
 

@@ -177,7 +177,10 @@ impl NodeExecutor {
                 open.push(attachment.network);
             }
         }
-        let connection = plan::connection(unit, self.node, |network| !open.contains(&network))?;
+        let mut connection = plan::connection(unit, self.node, |network| !open.contains(&network))?;
+        if let Connection::Sandbox(request) = &mut connection {
+            request.join(self.joined_bridges(unit));
+        }
         Ok(self.runner.connect(connection).await.map_err(RunError::from)?)
     }
 
@@ -216,6 +219,7 @@ impl Executor for NodeExecutor {
     }
 
     async fn observe(&self, unit: &TaskUnit) -> Result<Containers, ExecutorError> {
+        self.adopt_identity(unit);
         self.observe_and_stop(unit).await
     }
 
@@ -338,6 +342,7 @@ impl Executor for NodeExecutor {
 
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
         self.runner.containers.change_intent(ContainerId::of_task(task, 0), |_| None);
+        self.runner.containers.retire_namesakes(ContainerId::of_task(task, 0));
         self.prepared().remove(&task);
         self.live_pods().remove(&task);
         self.watchers.forget_task(task);

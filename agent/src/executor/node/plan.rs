@@ -5,6 +5,7 @@ use skep_proto::labels::SCRATCH_LABEL;
 use skep_proto::model::cgroup::CgroupSettings;
 use skep_proto::model::container::{Driver, Mount, MountKind, Privileges, VolumeOptions};
 use skep_proto::model::engine::{ContainerConfig, ContainerRestart, NetworkMode, PortBinding, TaskOwner};
+use skep_proto::model::identity::Identity;
 use skep_proto::model::isolation::Isolation;
 use skep_proto::model::kube::details::{Folder, PodDetails};
 use skep_proto::model::kube::guest::EphemeralContainer;
@@ -85,7 +86,7 @@ pub fn connection(
         links: own_names(unit, node),
         bridges: if bridge { vec![default_bridge] } else { Vec::new() },
         task_link: ingress || (!bridge && (way_out || host_ports)),
-        ports: unit.spec.ports.iter().filter(|port| port.mode == PublishMode::Host).map(host_port).collect(),
+        ports: unit.spec.ports.iter().filter(|port| port.mode == PublishMode::Host).map(PortBinding::from).collect(),
         dns: unit.spec.task.containers.first().and_then(|spec| spec.dns.clone()).unwrap_or_default(),
         ..SandboxRequest::new(Owner::Task(unit.task.id))
     }))
@@ -123,17 +124,6 @@ fn overlays(unit: &TaskUnit, node: NodeId) -> Vec<OverlayJoin> {
         names: std::iter::once(unit.name(node)).chain(attachment.aliases.iter().cloned()).collect(),
     };
     with_address.map(join).collect()
-}
-
-/// A port that the node publishes by itself.
-fn host_port(port: &PortConfig) -> PortBinding {
-    PortBinding {
-        protocol: port.protocol,
-        container_port: port.target,
-        host_ip: port.address,
-        host_port: port.published,
-        host_port_last: None,
-    }
 }
 
 /// The ports that the node publishes for a sandbox, with their numbers.
@@ -232,6 +222,7 @@ pub fn container_config(
         log: unit.spec.task.log_driver.clone(),
         task: Some(TaskOwner { task: unit.task.id, service: unit.task.spec.service, node }),
         origin: Some(Box::new(super::history::origin(unit, node, index))),
+        identity: Identity::of(&unit.spec, unit.task.slot).filter(|_| index == 0).map(Box::new),
         console_size: (0, 0),
         volume_driver: String::new(),
         posted: String::new(),
@@ -431,7 +422,7 @@ mod tests {
         let Ok(Connection::Sandbox(request)) = connection(&unit, NODE, |_| false) else { panic!("no sandbox") };
         assert_eq!(request.owner, Owner::Task(unit.task.id));
         assert_eq!(request.overlays[0].names, [unit.name(NODE), "web".into()]);
-        assert_eq!(request.ports, [host_port(&unit.spec.ports[0])]);
+        assert_eq!(request.ports, [PortBinding::from(&unit.spec.ports[0])]);
     }
 
     #[test]

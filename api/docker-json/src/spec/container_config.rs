@@ -159,6 +159,7 @@ pub fn read(id: ContainerId, name: &str, request: json::ContainerCreate) -> Resu
         log: (!driver.is_empty() || !options.is_empty()).then_some(Driver { name: driver, options }),
         task: None,
         origin: None,
+        identity: None,
         console_size: console_size.into(),
         volume_driver,
         posted,

@@ -64,7 +64,7 @@ pub fn inspect(container: &Container, size: Option<Size>) -> json::ContainerInsp
         hostname_path: container.etc.hostname.display().to_string(),
         hosts_path: container.etc.hosts.display().to_string(),
         log_path: container.log_path.display().to_string(),
-        name: format!("/{}", config.name),
+        name: format!("/{}", config.shown_name()),
         restart_count: container.restart_count,
         driver: "overlay2".to_owned(),
         platform: "linux".to_owned(),
@@ -117,8 +117,12 @@ pub fn summary(container: &Container, now: Timestamp, size: Option<Size>) -> jso
     let posted = posted.unwrap_or_else(|| rebuilt_host_config(config));
     json::ContainerSummary {
         id: config.id.to_string(),
-        names: [&config.name].into_iter().chain(&container.linked_as).map(|name| format!("/{name}")).collect(),
-        image: config.spec.image.clone(),
+        names: [config.shown_name()]
+            .into_iter()
+            .chain(container.linked_as.iter().map(String::as_str))
+            .map(|name| format!("/{name}"))
+            .collect(),
+        image: config.shown_image().to_owned(),
         image_id: container.image_id.clone(),
         command: command_line(container),
         created: i64::try_from(container.created_at.0 / 1000).unwrap_or(i64::MAX),
@@ -131,7 +135,14 @@ pub fn summary(container: &Container, now: Timestamp, size: Option<Size>) -> jso
         host_config: json::SummaryHostConfig { network_mode, annotations: config.isolation.annotations.clone() },
         network_settings: json::SummaryNetworks { networks: networks(container) },
         mounts: container_mounts::show(container, &posted),
+        health: None,
     }
+}
+
+/// Lists have it since API 1.52.
+pub fn health_summary(container: &Container) -> json::HealthSummary {
+    let failing_streak = container.health.as_ref().map_or(0, |health| health.failing_streak);
+    json::HealthSummary { status: health_word(container).to_owned(), failing_streak }
 }
 
 /// Whether the container has a process.
@@ -231,7 +242,7 @@ fn config(container: &Container) -> json::Config {
         env: Some(environment(container)),
         cmd: given(&process.command),
         healthcheck: process.healthcheck.as_ref().map(show_healthcheck),
-        image: spec.image.clone(),
+        image: config.shown_image().to_owned(),
         volumes: container_mounts::anonymous_volumes(container),
         mac_address: requested_mac(container),
         working_dir: process.dir.clone(),
@@ -276,7 +287,7 @@ fn host_config(container: &Container) -> HostConfig {
     let posted = HostConfig {
         log_config: log_config(config),
         network_mode,
-        restart_policy: restart(config.restart),
+        restart_policy: restart(config.identity.as_ref().map_or(config.restart, |identity| identity.restart)),
         links: links::show(config),
         cgroupns_mode: if isolation.host_cgroups == Some(true) { "host" } else { "private" }.to_owned(),
         ipc_mode: shared(
@@ -321,7 +332,7 @@ fn rebuilt_host_config(config: &ContainerConfig) -> HostConfig {
     let open = || isolation.system_paths_unconfined.then(Vec::new);
     HostConfig {
         binds: list(&binds),
-        port_bindings: bindings(&config.ports),
+        port_bindings: bindings(config.shown_ports()),
         auto_remove: config.auto_remove,
         cap_add: list(&spec.cap_add),
         cap_drop: list(&spec.cap_drop),

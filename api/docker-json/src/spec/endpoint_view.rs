@@ -23,7 +23,9 @@ fn show_binding(binding: &PortBinding, default_ip: &str) -> json::PortBinding {
     }
 }
 
-pub(super) fn bindings(ports: &[PortBinding]) -> BTreeMap<String, Option<Vec<json::PortBinding>>> {
+pub(super) fn bindings<'a>(
+    ports: impl IntoIterator<Item = &'a PortBinding>,
+) -> BTreeMap<String, Option<Vec<json::PortBinding>>> {
     let mut map = BTreeMap::<_, Option<Vec<_>>>::new();
     for port in ports {
         map.entry(key(port)).or_default().get_or_insert_default().push(show_binding(port, ""));
@@ -37,7 +39,7 @@ pub(super) fn network_settings(container: &Container) -> json::NetworkSettings {
         .iter()
         .map(|(protocol, port)| (format!("{port}/{}", service::protocol_word(*protocol)), None))
         .collect();
-    for port in &container.ports {
+    for port in container.shown_ports() {
         ports.entry(key(port)).or_default().get_or_insert_default().push(show_binding(port, "0.0.0.0"));
     }
     let bridge = container.networks.iter().find(|e| e.network == "bridge");
@@ -78,7 +80,7 @@ fn dns_names(container: &Container, state: &EndpointState) -> Option<Vec<String>
     if ["bridge", "host", "none"].contains(&state.network.as_str()) {
         return None;
     }
-    let mut names = vec![config.name.clone()];
+    let mut names = vec![config.shown_name().to_owned()];
     for name in state.aliases.iter().chain([&config.id.short(), &container.process.hostname]) {
         if !name.is_empty() && !names.contains(name) {
             names.push(name.clone());
@@ -148,8 +150,7 @@ pub fn mac(bytes: [u8; 6]) -> String {
 
 pub(super) fn ports(container: &Container) -> Vec<json::Port> {
     let bound: Vec<json::Port> = container
-        .ports
-        .iter()
+        .shown_ports()
         .map(|port| json::Port {
             ip: port.host_ip.map_or_else(|| "0.0.0.0".into(), |ip| ip.to_string()),
             private_port: port.container_port,
@@ -157,7 +158,7 @@ pub(super) fn ports(container: &Container) -> Vec<json::Port> {
             kind: service::protocol_word(port.protocol).to_owned(),
         })
         .collect();
-    let published: HashSet<_> = container.ports.iter().map(|port| (port.protocol, port.container_port)).collect();
+    let published: HashSet<_> = container.shown_ports().map(|port| (port.protocol, port.container_port)).collect();
     let declared = container
         .exposed
         .iter()

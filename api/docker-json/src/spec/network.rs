@@ -310,7 +310,7 @@ fn endpoints(network: &str, containers: &[&Container]) -> BTreeMap<String, json:
                     .unwrap_or_default()
             };
             let resource = json::EndpointResource {
-                name: container.config.name.clone(),
+                name: container.config.shown_name().to_owned(),
                 endpoint_id: super::endpoint_view::endpoint_id(container, endpoint),
                 mac_address: super::endpoint_view::mac(endpoint.mac),
                 ipv4_address: address(true),

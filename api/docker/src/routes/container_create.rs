@@ -191,7 +191,21 @@ async fn link_target(app: &App, name: &str) -> Result<Container, ApiError> {
 
 /// Finds another container. Clients pull the image after a 404, so a missing container is a 400.
 async fn find(app: &App, name: &str) -> Result<Container, ApiError> {
-    app.engine().container(name).await.map_err(|error| ApiError::bad_request(error.to_string()))
+    let error = match app.engine().container(name).await {
+        Ok(found) => return Ok(found),
+        Err(error) => error,
+    };
+    Err(ApiError::bad_request(match app.backend.locate_any(name).await {
+        Ok(skep_operations::locate::Location::Node(node)) => {
+            let node = app
+                .control()?
+                .state()
+                .node(node)
+                .map_or_else(|| node.to_string(), |node| node.description.hostname.clone());
+            format!("the container {name} is on the node {node}: run this command there")
+        }
+        _ => error.to_string(),
+    }))
 }
 
 /// An image for another platform than the requested one counts as missing, so that clients pull the right one. Whether

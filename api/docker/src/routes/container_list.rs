@@ -129,6 +129,7 @@ async fn on_node(
             if version < ApiVersion(1, 46) {
                 line.host_config.annotations.clear();
             }
+            line.health = (version >= ApiVersion(1, 52)).then(|| container_view::health_summary(container));
             shown.push(line);
         }
         if limit.is_some_and(|n| shown.len() == n) {
@@ -189,7 +190,7 @@ fn matches(container: &Container, filters: &Filters, bounds: &Bounds) -> Result<
             ports::port_range(&value)?;
         }
     }
-    let published: Vec<_> = container.ports.iter().filter_map(|p| Some((p.host_port?, p.protocol))).collect();
+    let published: Vec<_> = container.shown_ports().filter_map(|p| Some((p.host_port?, p.protocol))).collect();
     let exposed: Vec<_> = container.exposed.iter().map(|(protocol, port)| (*port, *protocol)).collect();
     let names = filters.patterns("name")?;
     let holds = |list: &[(u16, Protocol)], text: &str| {
@@ -200,7 +201,7 @@ fn matches(container: &Container, filters: &Filters, bounds: &Bounds) -> Result<
     };
     Ok(filters.any("id", |id| config.id.to_string().starts_with(id))
         // Docker matches names with and without their slash.
-        && (names.matches(&config.name) || names.matches(&format!("/{}", config.name)))
+        && [config.shown_name(), &config.name].iter().any(|name| names.matches(name) || names.matches(&format!("/{name}")))
         && filters.any("status", |status| state.status.as_str() == status)
         && filters.any("exited", |code| state.status == ContainerStatus::Exited && code.parse() == Ok(state.exit_code))
         && filters.any("health", |word| container_view::health_word(container) == word)

@@ -165,6 +165,9 @@ async fn update(
     let before = control.state().service_named(&spec.annotations.name);
     if let Some(before) = &before {
         warnings.extend(skep_stack::empty_starts(&spec, Some(&before.spec), &*control).await);
+        if spec.task.force_update > before.spec.task.force_update {
+            warnings.extend(app.backend.outdated_pins(&spec).await);
+        }
     }
     control.update_service(&id, ServiceUpdate { at, spec, rollback, auth_from_previous, knows_privileges }).await?;
     // The stored spec also has what the client does not know.

@@ -181,6 +181,11 @@ impl Writer<'_> {
         {
             out["container_name"] = name;
         }
+        if spec["Mode"]["Replicated"].is_object()
+            && let Some(Value::String(ports)) = labels.remove(skep_proto::labels::EXPOSE_LABEL)
+        {
+            out["expose"] = ports.split(',').collect();
+        }
         let written = labels.remove(IMAGE_LABEL).and_then(|v| v.as_str().map(str::to_owned));
         let image = take(spec, "TaskTemplate.ContainerSpec.Image")
             .and_then(|v| v.as_str().map(str::to_owned))

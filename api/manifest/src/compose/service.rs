@@ -178,7 +178,7 @@ impl<'a> Reader<'a> {
             "deploy" => self.deploy = deploy::read(value, problems),
             "depends_on" => self.depends_on = dependencies::read(value, self.names, problems),
             "logging" => self.log = logging(value, problems),
-            // Profiles were applied while loading. Containers are reachable on all ports in their networks.
+            // Profiles were applied while loading, and `host_options::finish` reads the other.
             "profiles" | "expose" => {}
             key if key.starts_with("x-") => settings::extension(field, Object::ComposeService, problems),
             _ => self.plain_container_field(field, problems),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use skep_docker_json::fields::{Field, Fields, passwords};
 use skep_docker_json::spec::service::protocol_word;
-use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, REACHABLE_LABEL, VOLUME_WRITERS_LABEL};
+use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, EXPOSE_LABEL, REACHABLE_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::service::{PortConfig, PublishMode, UpdateOrder};
 use skep_proto::model::{Availability, Node, NodeState, ServiceMode, ServiceSpec};
@@ -90,7 +90,7 @@ fn of_port(port: &PortConfig) -> String {
 fn settings(spec: &ServiceSpec) -> impl Iterator<Item = (&String, String)> {
     let own = spec.annotations.labels.iter().filter(|(key, _)| {
         find(key).is_some_and(|setting| matches!(setting.writer, Writer::Stack | Writer::Admin))
-            && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL].contains(&key.as_str())
+            && ![DEPENDS_ON_LABEL, CONTAINER_NAME_LABEL, EXPOSE_LABEL, REACHABLE_LABEL].contains(&key.as_str())
     });
     own.map(|(key, value)| (key, passwords::in_label(key, value).replace('\n', "\\n")))
 }

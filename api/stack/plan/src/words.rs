@@ -1,7 +1,7 @@
 //! What a Compose file calls the fields of Docker's API.
 
 use skep_docker_json::fields::{Field, shown};
-use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL};
+use skep_proto::labels::{CONTAINER_NAME_LABEL, DEPENDS_ON_LABEL, EXPOSE_LABEL};
 
 /// The names that are not the API's in snake case.
 const KEYS: [(&str, &str); 18] = [
@@ -44,6 +44,7 @@ pub(super) fn word(field: &Field, may_be_pod: bool) -> String {
         [.., "Mounts", target, "VolumeOptions", "Files", _] => return format!("files at {target}"),
         ["Labels", DEPENDS_ON_LABEL] if !may_be_pod => return "depends_on".to_owned(),
         ["Labels", CONTAINER_NAME_LABEL] if !may_be_pod => return "container_name".to_owned(),
+        ["Labels", EXPOSE_LABEL] if !may_be_pod => return "expose".to_owned(),
         // Labels, variables and mounts have a phrase.
         _ if may_be_pod || name.contains(' ') => return name,
         ["TaskTemplate", "ContainerSpec", rest @ ..] | ["TaskTemplate" | "EndpointSpec" | "Mode", rest @ ..] => rest,

@@ -41,6 +41,7 @@ pub fn config(network: NetworkMode) -> ContainerConfig {
         task: None,
         console_size: (0, 0),
         origin: None,
+        identity: None,
         volume_driver: String::new(),
         posted: String::new(),
     }

@@ -91,7 +91,7 @@ async fn list(
             && since.is_none_or(|at| created_nanos(image) > at)
             && filters.labels("label", &image.config.labels)
             && !unwanted.iter().any(|label| has_label(&image.config.labels, label))
-            && (patterns.is_empty() || image.tags.iter().any(is_wanted))
+            && (patterns.is_empty() || image.tags.iter().chain(&image.digests).any(is_wanted))
     });
     let containers = if version >= ApiVersion(1, 51) { Some(app.engine().containers(true).await?) } else { None };
     let shown = matching.map(|image| {

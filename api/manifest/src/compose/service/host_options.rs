@@ -1,7 +1,8 @@
 //! Keys that plain containers have and Swarm's tasks lack.
 
-use skep_proto::labels::{CONTAINER_NAME_LABEL, REACHABLE_LABEL};
+use skep_proto::labels::{CONTAINER_NAME_LABEL, EXPOSE_LABEL, REACHABLE_LABEL};
 use skep_proto::model::host_options::HostOptions;
+use skep_proto::model::identity::exposed_range;
 use skep_proto::model::{ContainerSpec, ServiceSpec};
 
 use super::is_default;
@@ -77,6 +78,15 @@ pub fn finish(spec: &mut ServiceSpec, service: &Entry, problems: &mut Problems) 
     // Any change of a job runs it again, and earlier releases did not set the label.
     if let Some(name) = given("container_name").and_then(|node| node.as_text()).filter(|_| !spec.mode.is_job()) {
         spec.annotations.labels.insert(CONTAINER_NAME_LABEL.to_owned(), name.to_owned());
+    }
+    if let Some(node) = given("expose").filter(|_| !spec.mode.is_job()) {
+        // As in Compose, `HOST:CONTAINER` stands for the container's port.
+        let ports = crate::decode::texts(node, "expose", problems);
+        let ports = Vec::from_iter(ports.iter().filter_map(|port| port.rsplit(':').next()));
+        for wrong in ports.iter().filter(|port| exposed_range(port).is_none()) {
+            problems.add(node.location, format!("expose: {wrong:?} is not a port: write 3000, 3000-3005 or 53/udp"));
+        }
+        spec.annotations.labels.extend((!ports.is_empty()).then(|| (EXPOSE_LABEL.to_owned(), ports.join(","))));
     }
     // On a bridge, names lead to containers that are not healthy yet. Health checks use their own service's name.
     if given("healthcheck").is_some() && !spec.mode.is_job() {

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use skep_cluster::admission::Review;
-use skep_proto::labels::VOLUME_POLICY_LABEL;
+use skep_proto::labels::{CONTAINER_NAME_LABEL, EXPOSE_LABEL, VOLUME_POLICY_LABEL};
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::node::Allowance;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec, volume};
+use skep_proto::model::{Availability, Node, NodeRole, ServiceSpec, docker_host, volume};
 
 use super::ports;
 use super::services::pod_security;
@@ -42,7 +42,9 @@ pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: 
     if let Some(spec) = after {
         of_ports(&mut review, spec, before, state);
         of_allowances(&mut review, spec, before, state);
+        let surprises = |spec| [surprises(spec), docker_host::surprises(spec, state.nodes().len())].concat();
         let known = before.map(surprises).unwrap_or_default();
+        review.warnings.extend(before.and_then(|before| stale_identity(before, spec)));
         let added = surprises(spec).into_iter().filter(|text| !known.contains(text));
         review.warnings.extend(added.map(|text| format!("service {}: {text}", spec.annotations.name)));
         let violated = pod_security(spec, state).and_then(|policy| policy.warn.judge_service(spec, before));
@@ -99,6 +101,19 @@ fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
         ),
     ];
     all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+}
+
+/// A container keeps the identity with which it was created.
+fn stale_identity(before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
+    let differs = |label: &&str| before.annotations.labels.get(*label) != after.annotations.labels.get(*label);
+    let is_stale = after.task.restarts_in_place && before.task == after.task;
+    let name = &after.annotations.name;
+    (is_stale && [CONTAINER_NAME_LABEL, EXPOSE_LABEL].iter().any(differs)).then(|| {
+        format!(
+            "service {name}: inspections show a new `expose` or `container_name` only for new containers: `skep service \
+             update --force {name}` replaces them"
+        )
+    })
 }
 
 fn open_database(service: &str, port: &PortConfig) -> Option<String> {

@@ -75,6 +75,7 @@ fn container(task: &Task, node: NodeId) -> ContainerConfig {
         task: task.service.map(|service| TaskOwner { task: task.id, service, node }),
         console_size: (0, 0),
         origin: None,
+        identity: None,
         volume_driver: String::new(),
         posted: String::new(),
     }
