@@ -95,6 +95,8 @@ pub struct Running {
     pub unready: bool,
     /// Some containers start later. This process must have prepared the task by then.
     pub unfinished: bool,
+    /// Why a container whose turn has come cannot start.
+    pub awaited: Option<Reason>,
     /// Only for a pod with details, or a task that restarts in place.
     pub pod: Option<PodStatus>,
 }
@@ -102,7 +104,7 @@ pub struct Running {
 impl Running {
     /// The part whose changes [`Executor::wait`] returns.
     pub fn seen(&self) -> Seen {
-        Seen { health: self.health, unready: self.unready, pod: self.pod.clone() }
+        Seen { health: self.health, unready: self.unready, pod: self.pod.clone(), awaited: self.awaited.clone() }
     }
 }
 
@@ -114,6 +116,7 @@ pub struct Seen {
     pub health: Option<HealthStatus>,
     /// See [`Running::unready`].
     pub unready: bool,
+    pub awaited: Option<Reason>,
 }
 
 /// How containers ended.

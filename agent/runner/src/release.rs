@@ -11,7 +11,7 @@ use skep_proto::model::engine::Container;
 
 use super::mounts::{anonymous, inherited, remove_anonymous};
 use super::network::SandboxError;
-use super::{Lease, Owner, Runner, is_live};
+use super::{Lease, Owner, RunError, Runner, is_live};
 
 /// What is held for a container that a daemon finds at its start.
 pub(super) fn lease_of(images: &Images, container: &Container) -> Lease {
@@ -65,6 +65,14 @@ impl Runner {
         }
         self.forget(id).await;
         Ok(())
+    }
+
+    /// Removes a container that was never started, so that it can be created again. Its volumes stay mounted, since one
+    /// in memory would lose what other containers have written. The result holds its image.
+    pub async fn remove_to_replace(&self, id: ContainerId) -> Result<impl Send + use<>, RunError> {
+        let lease = self.leases().remove(&id);
+        self.containers.remove(id, false).await?;
+        Ok(lease)
     }
 
     /// Removed containers that [`Self::forget`] was not called for yet.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use skep_io::thread::Workers;
 use skep_proto::model::mount_source::MountSource;
+use skep_proto::model::status::Reason;
 use skep_proto::model::{HealthStatus, TaskId, TaskState};
 use tokio::sync::watch;
 
@@ -162,6 +163,19 @@ async fn a_lasting_temporary_failure_ends_the_task() {
     world.node.fail(1, Op::Prepare, temporary(1000));
     world.managers.assign(task(1, TaskState::Running));
     reaches(&world, TaskState::Rejected).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_waits_for_its_secret_without_a_limit() {
+    let world = World::new(Duration::from_millis(10));
+    let reason = Reason::DataMissing { is_secret: true, name: "redis".into(), key: None };
+    world.node.fail(1, Op::Prepare, (0..40).map(|_| ExecutorError::Temporary(reason.clone())));
+    world.managers.assign(task(1, TaskState::Running));
+    tokio::time::sleep(Duration::from_secs(300)).await;
+    assert_eq!(world.managers.observed(1), Some(TaskState::Preparing));
+    assert_eq!(world.managers.inner().last[&TaskId(1)].reason, Some(reason));
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    reaches(&world, TaskState::Running).await;
 }
 
 #[tokio::test(start_paused = true)]

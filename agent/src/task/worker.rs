@@ -208,6 +208,7 @@ impl Worker {
         match self.deps.executor.start(&self.unit).await {
             Ok(running) => {
                 self.retry = Retry::default();
+                self.status.reason.take_if(|reason| matches!(reason, Reason::DataMissing { .. }));
                 let is_starting = running.pod.is_some() && running.health == Some(HealthStatus::Starting);
                 self.observed(Containers::Running(running));
                 if is_starting {
@@ -231,6 +232,7 @@ impl Worker {
             Ok(containers) => {
                 self.retry = Retry::default();
                 let is_changed = matches!(&containers, Containers::Running(running) if running.pod != seen.pod
+                    || running.awaited != seen.awaited
                     || (running.unready != seen.unready && self.situation.reached == TaskState::Running));
                 self.observed(containers);
                 if is_changed {
@@ -315,9 +317,17 @@ impl Worker {
         let (pause, failing) = self.retry.failed();
         // The failure may come from something that was prepared.
         self.situation.prepared = false;
-        if error.is_temporary() && failing < GIVE_UP_AFTER {
-            warn!(task.id = %self.unit.task.id, %error, retry_in_seconds = pause.as_secs_f32(), "cannot start the task yet");
-            self.status.reason = Some(error.into_reason());
+        // Another node would lack the ConfigMap or Secret too, and a wait for it is no failed attempt of a Job.
+        let lacks_data = matches!(error, ExecutorError::Temporary(Reason::DataMissing { .. }));
+        if lacks_data {
+            self.retry.since = None;
+        }
+        if lacks_data || (error.is_temporary() && failing < GIVE_UP_AFTER) {
+            let reason = error.into_reason();
+            if !lacks_data || self.status.reason.as_ref() != Some(&reason) {
+                warn!(task.id = %self.unit.task.id, error = %reason, retry_in_seconds = pause.as_secs_f32(), "cannot start the task yet");
+            }
+            self.status.reason = Some(reason);
             self.publish();
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
@@ -400,6 +410,9 @@ impl Worker {
                 status.pod.clone_from(pod);
             }
             _ => {}
+        }
+        if let Containers::Running(Running { awaited: Some(reason), .. }) = &self.situation.containers {
+            status.reason.get_or_insert_with(|| reason.clone());
         }
         if let Some((pod, reason)) = self.run_status() {
             unready = pod.phase != TaskPhase::Ready;

@@ -49,6 +49,13 @@ impl Cluster {
         cluster
     }
 
+    pub fn add_worker_of_version(&mut self, version: u32) {
+        self.core.add_node("w1", |node| {
+            node.spec.availability = Availability::Drain;
+            node.description.cluster_version = version;
+        });
+    }
+
     pub fn upgrade(&mut self) {
         self.core = std::mem::take(&mut self.core).upgraded();
         self.settle();

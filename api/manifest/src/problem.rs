@@ -39,6 +39,8 @@ pub enum ProblemKind {
     Plain,
     /// The value refers to an object, or a key of one, that may still come.
     Missing,
+    /// A warning that a container will wait on its node for a ConfigMap or Secret, or for a key of one.
+    Awaited,
     /// A warning for an object that is stored with it. Any other object is refused.
     RefusedIfNew,
     /// A warning that an image runs as it is, although the file says how to build it.
@@ -197,6 +199,10 @@ impl Problems {
     /// Adds a problem that does not prevent the apply.
     pub fn warn(&mut self, location: SourceLocation, message: impl Into<String>) {
         self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::Plain });
+    }
+
+    pub fn warn_awaited(&mut self, location: SourceLocation, message: impl Into<String>) {
+        self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::Awaited });
     }
 
     /// Adds a warning that another object, which may still come, would make pointless.

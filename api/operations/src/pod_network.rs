@@ -24,8 +24,7 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
         // A user's network of that name may give its containers the addresses of Services.
         return (pool.range == Some(halves(subnet)?.0.into())).then_some(subnet);
     }
-    let mut present = nodes.iter().filter(|node| node.manager.is_some() || node.state != NodeState::Down).peekable();
-    if present.peek().is_none() || !present.all(|node| node.supports(Feature::PodDetails)) {
+    if !is_supported(state, Feature::PodDetails) {
         return None;
     }
     let cluster = state.cluster()?;
@@ -44,4 +43,11 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
         pools.clone().any(|pool| pool.prefix_len() + 2 <= PREFERRED.prefix_len() && pool.contains(&PREFERRED));
     let mut all = preferred.then_some(PREFERRED).into_iter().chain((PREFERRED.prefix_len()..=SMALLEST).flat_map(parts));
     all.find(|subnet| !used.iter().any(|other| overlap((*subnet).into(), *other)))
+}
+
+/// Whether the managers, and all nodes that can take a pod, have a feature.
+pub fn is_supported(state: &dyn ClusterState, feature: Feature) -> bool {
+    let nodes = state.nodes();
+    let mut present = nodes.iter().filter(|node| node.manager.is_some() || node.state != NodeState::Down).peekable();
+    present.peek().is_some() && present.all(|node| node.supports(feature))
 }

@@ -81,6 +81,8 @@ pub enum Feature {
     BackupWarnings,
     /// Nodes probe the ports of a task that runs in the network namespace of another service.
     SharedPorts,
+    /// A pod's container waits on its node for a missing ConfigMap or Secret, without a limit.
+    AwaitedData,
     /// An apply is a transaction, and no manager looks for its record.
     Transactions,
     /// The services of a stack wait for its pre-deploy steps.
@@ -127,6 +129,7 @@ impl Feature {
             | Self::BackupWarnings
             | Self::PathProbes => 16,
             Self::SharedPorts
+            | Self::AwaitedData
             | Self::Transactions
             | Self::Phases
             | Self::JudgedAnswers

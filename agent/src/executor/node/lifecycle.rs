@@ -27,6 +27,7 @@ use tracing::warn;
 use super::pod::probe_action::{Target, run_action};
 use super::pod::watchers::Watched;
 use super::pod::{self, Member, Probed};
+use super::pod_variables::Turn;
 use super::restart::NextRestart;
 use super::{NodeExecutor, Prepared, errors, plan, resources};
 use crate::executor::{Containers, ExecutorError, Exit, Running, Seen, TaskUnit};
@@ -81,7 +82,9 @@ impl NodeExecutor {
             self.add_messages(unit, status).await;
         }
         match pod::task_state(&members, restart_condition(unit), running) {
-            Containers::Running(running) => Containers::Running(Running { pod, ..running }),
+            Containers::Running(running) => {
+                Containers::Running(Running { pod, awaited: self.awaited_data(unit, &members), ..running })
+            }
             Containers::Ended(exit) => Containers::Ended(Exit { pod, ..exit }),
             unstarted @ (Containers::Absent | Containers::Created) => unstarted,
         }
@@ -173,6 +176,11 @@ impl NodeExecutor {
     /// Starts the containers whose turn it is.
     pub(super) async fn start_next(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         for index in pod::next_to_start(&self.members(unit)) {
+            match self.turn(unit, index)? {
+                Turn::Plain => {}
+                Turn::Resolved(spec) => self.use_values(unit, index, *spec).await?,
+                Turn::Waits(_) => continue,
+            }
             let prepared = self.prepared_of(unit)?;
             self.start_container(unit, &prepared, index, false).await?;
         }
@@ -308,7 +316,7 @@ impl NodeExecutor {
             let mut changes = self.changes(unit)?;
             match self.observe_and_stop(unit).await? {
                 Containers::Running(running) => {
-                    let due = !pod::next_to_start(&self.members(unit)).is_empty();
+                    let due = self.is_any_due(unit);
                     if running.seen() != seen {
                         return Ok(Containers::Running(running));
                     }
@@ -341,11 +349,14 @@ impl NodeExecutor {
         }
     }
 
-    /// Futures that resolve when the state, the health or the probes of a running container change.
+    /// Futures that resolve when the state, the health or the probes of a running container change, or the data of one
+    /// that waits.
     fn changes(&self, unit: &TaskUnit) -> Result<Vec<BoxFuture<'static, ()>>, ExecutorError> {
         let gone = |error: ContainerError| ExecutorError::temporary(error.to_string());
         let mut changes: Vec<BoxFuture<'static, ()>> = Vec::from_iter(self.network_end(unit));
-        for (index, member) in self.members(unit).into_iter().enumerate() {
+        let members = self.members(unit);
+        changes.extend(self.data_change(unit, &members));
+        for (index, member) in members.into_iter().enumerate() {
             let id = unit.container_id(index);
             let Some(container) = member.container.filter(|c: &Container| is_live(c.state.status)) else {
                 continue;

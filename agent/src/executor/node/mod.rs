@@ -14,6 +14,7 @@ mod listening;
 mod plan;
 mod pod;
 mod pod_files;
+mod pod_variables;
 mod resources;
 mod restart;
 mod scratch;
@@ -242,6 +243,7 @@ impl Executor for NodeExecutor {
         for pod in expanded.iter().filter_map(PodDetails::of) {
             pod.folders.iter().try_for_each(|folder| pod_files::sources(unit, &sent).tree(pod, folder).map(drop))?;
         }
+        self.check_first_variables(unit)?;
         let containers = expanded
             .into_iter()
             .map(|spec| files::of_container(&spec, &context, &contents).map(|files| (spec, files)))
@@ -297,10 +299,13 @@ impl Executor for NodeExecutor {
         })?;
         match self.task_state(unit).await {
             Containers::Running(running) => Ok(running),
-            // It ran and has ended meanwhile: `wait` returns how.
-            Containers::Absent | Containers::Created | Containers::Ended(_) => {
-                Ok(self.sandbox_state(unit.task.id).await)
+            // A ConfigMap or Secret was deleted after the task was prepared.
+            Containers::Created => {
+                self.check_first_variables(unit)?;
+                Err(ExecutorError::temporary("no container of the task could be started".into()))
             }
+            // It ran and has ended meanwhile: `wait` returns how.
+            Containers::Absent | Containers::Ended(_) => Ok(self.sandbox_state(unit.task.id).await),
         }
     }
 

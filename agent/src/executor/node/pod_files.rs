@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use skep_proto::model::kube::details::{Folder, PodDetails};
+use skep_proto::model::status::Reason;
 use skep_proto::model::{ContainerSpec, Timestamp};
 use skep_runner::RunError;
 
@@ -19,10 +20,16 @@ use crate::executor::{ExecutorError, TaskUnit};
 const RENEWAL_CHECK: Duration = Duration::from_secs(60);
 
 impl NodeExecutor {
-    /// The task's containers with their templates and variables expanded.
+    /// The task's containers with their templates and variables expanded. One that lacks a value keeps its references
+    /// until [its turn](super::pod_variables).
     pub(super) fn expanded(&self, unit: &TaskUnit, sent: &Sent) -> Result<Vec<ContainerSpec>, ExecutorError> {
         let mut specs = files::containers(unit, &plan::context(unit, self.node, &self.description))?;
-        specs.iter_mut().try_for_each(|spec| sources(unit, sent).resolve_variables(spec))?;
+        for spec in &mut specs {
+            match sources(unit, sent).resolve_variables(spec) {
+                Ok(()) | Err(ExecutorError::Temporary(Reason::DataMissing { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
         Ok(specs)
     }
 

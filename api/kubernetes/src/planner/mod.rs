@@ -17,6 +17,7 @@ mod manifest;
 mod names;
 mod network;
 mod plan;
+mod problems;
 mod revisions;
 mod routes;
 mod stack;
@@ -88,8 +89,8 @@ impl StackPlanner for Manifests {
         for kind in crate::kinds::KINDS.iter().filter(|kind| kind.is_workload() || kind.kind == "Service") {
             for document in world.documents(kind, Some(namespace)) {
                 let Some(failure) = failures.iter().filter(lasts).find(|f| f.concerns(document.id)) else { continue };
-                actions
-                    .extend(plan::problem(&world, kind.kind, &document, &failure.error.to_string()).map(Action::from));
+                let step = problems::record(&world, kind.kind, &document, &failure.error.to_string(), None);
+                actions.extend(step.map(Action::from));
             }
         }
         actions
@@ -182,7 +183,7 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
     let shared = (world.records_claims(), world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
-    let shared = (shared, world.managers_support(Feature::Rollouts));
+    let shared = (shared, world.managers_support(Feature::Rollouts), world.nodes_support(Feature::AwaitedData));
     let routes = (known::digest_of_routes(world), known::lacks_filters(world), world.ingress_classes());
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);

@@ -1,14 +1,13 @@
 //! The difference between the manifests of a namespace and its services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::stacks::{Draft, Step};
+use skep_backend::stacks::Step;
 use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::labels::{APPLIED_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL};
-use skep_proto::model::document::records::WorkloadProblem;
-use skep_proto::model::document::{DOCUMENT_LABEL, Kind, Stored};
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::guest::LABEL as GUEST_LABEL;
 use skep_proto::model::kube::order::{Order, PAUSED};
@@ -20,7 +19,7 @@ use super::applied::Applied;
 use super::files::{self, Files};
 use super::inputs::Inputs;
 use super::manifest::Manifest;
-use crate::kinds::known;
+use super::problems;
 use crate::metadata::{FOREGROUND, Metadata, ORPHAN};
 use crate::view::image::is_pinned_from;
 use crate::view::{World, guest, revision};
@@ -52,16 +51,9 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
     let (mut read, _) = inputs.read(None);
     let has_policies = plan.network(inputs, std::mem::take(&mut read.namespace));
     plan.ingresses(inputs, &read.routes);
-    let mut problems: BTreeMap<usize, Vec<&str>> = BTreeMap::new();
-    read.problems.iter().for_each(|problem| problems.entry(problem.object).or_default().push(&problem.message));
-    for (position, messages) in &problems {
-        // Classes follow the manifests.
-        if let Some((document, manifest)) = inputs.manifests.get(*position).filter(|(_, one)| one.kind.is_workload()) {
-            plan.problem(inputs, document, manifest, Some(&messages.join("; ")));
-        }
-    }
+    let at_fault = plan.problems(inputs, &read);
     let all = read.parts.services.iter().zip(&read.origins);
-    let (faulty, services): (Vec<_>, Vec<_>) = all.partition(|(_, origin)| problems.contains_key(origin));
+    let (faulty, services): (Vec<_>, Vec<_>) = all.partition(|(_, origin)| at_fault.contains(origin));
     let sound: Vec<_> = services
         .into_iter()
         .map(|(service, origin)| (&inputs.manifests[*origin].0, &inputs.manifests[*origin].1, service.whole_spec()))
@@ -209,24 +201,6 @@ impl Plan {
         true
     }
 
-    /// Records why a workload has no service, or clears that record.
-    pub(super) fn problem(
-        &mut self,
-        inputs: &Inputs<'_>,
-        document: &Document,
-        manifest: &Manifest,
-        message: Option<&str>,
-    ) {
-        let kind = manifest.kind.kind;
-        let path = problem_path(kind, document);
-        let known = inputs.others.iter().find(|other| other.path == path);
-        match (known, message) {
-            (None, None) => {}
-            (Some(known), None) => self.steps.push(Step::RemoveDocument(known.id, known.meta.version)),
-            (_, Some(message)) => self.steps.extend(problem(inputs.world, kind, document, message)),
-        }
-    }
-
     /// Stops or releases the pods of terminating workloads. The collector waits for that. As in Kubernetes, a workload that
     /// only waits for a client's finalizer keeps its pods, and is no longer updated.
     fn deletions(&mut self, inputs: &Inputs<'_>) {
@@ -254,7 +228,7 @@ impl Plan {
         }
         for document in inputs.others.iter().filter(|document| Kind::of(document) == Some(Kind::Problem)) {
             let is_of =
-                |(of, manifest): &(Arc<Document>, Manifest)| problem_path(manifest.kind.kind, of) == document.path;
+                |(of, manifest): &(Arc<Document>, Manifest)| problems::path(manifest.kind.kind, of) == document.path;
             if !inputs.manifests.iter().any(is_of) {
                 self.steps.push(Step::RemoveDocument(document.id, document.meta.version));
             }
@@ -386,17 +360,4 @@ fn keep_digests(spec: &mut ServiceSpec, present: &Service) {
         }
     }
     keep_platforms(spec, present);
-}
-
-fn problem_path(kind: &str, document: &Document) -> String {
-    Kind::Problem.path(document.namespace(), &format!("{}.{}", known(kind).plural(), document.name()))
-}
-
-/// The step that records the problem of a workload, unless it is recorded or its record cannot be read.
-pub fn problem(world: &World, kind: &str, workload: &Document, message: &str) -> Option<Step> {
-    let wanted = WorkloadProblem { kind: kind.into(), name: workload.name().into(), message: message.into() };
-    let path = problem_path(kind, workload);
-    let stored = world.0.document(&path);
-    let is_due = stored.as_ref().is_none_or(|stored| stored.read().is_ok_and(|known: WorkloadProblem| known != wanted));
-    is_due.then(|| Step::Put(Draft::new(stored.as_deref(), path, wanted.content())))
 }

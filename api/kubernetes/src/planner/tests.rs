@@ -192,6 +192,37 @@ fn objects_may_come_in_any_order() {
 }
 
 #[test]
+fn a_missing_secret_holds_up_neither_the_service_nor_its_scaling() {
+    let mut cluster = Cluster::default();
+    for count in [2, 0] {
+        cluster.put(deployment("web", count, "x:1", Some("later")));
+        cluster.settle();
+        assert_eq!(replicas(&cluster, "shop_web"), count);
+    }
+    let spec = cluster.service("shop_web").unwrap().spec.clone();
+    cluster.put(secret("later", "1"));
+    cluster.settle();
+    assert_eq!(cluster.service("shop_web").unwrap().spec, spec, "its pods stay when the Secret comes");
+}
+
+#[test]
+fn an_update_that_an_earlier_release_has_held_for_a_secret_waits_for_the_next_change() {
+    let mut cluster = Cluster::default();
+    let image = |cluster: &Cluster| cluster.service("shop_web").unwrap().spec.task.containers[0].image.clone();
+    cluster.put(deployment("web", 1, "x:1", None));
+    cluster.settle();
+    cluster.add_worker_of_version(16);
+    cluster.put(deployment("web", 1, "x:2", Some("later")));
+    cluster.settle();
+    cluster.upgrade();
+    assert_eq!(image(&cluster), "x:1");
+    cluster.put(deployment("web", 2, "x:2", Some("later")));
+    cluster.settle();
+    assert_eq!((image(&cluster).as_str(), replicas(&cluster, "shop_web")), ("x:2", 2));
+    assert!(cluster.world().events(Some("shop")).iter().all(|event| event["reason"] != "FailedCreate"));
+}
+
+#[test]
 fn what_docker_changed_stays_until_the_manifest_changes() {
     let mut cluster = Cluster::default();
     cluster.put(deployment("web", 1, "x:1", Some("s")));
@@ -330,13 +361,10 @@ proptest! {
         let world = cluster.world();
         for name in ["a", "b", "c"] {
             let object = world.get(known("Deployment"), "shop", name);
-            let lacks = object.as_ref().is_some_and(|object| {
-                object.pointer("/spec/template/spec/containers/0/envFrom/0").is_some()
-            }) && world.get(known("Secret"), "shop", name).is_none();
             for kind in ["Deployment", "StatefulSet", "Job"] {
                 let document = world.document(known(kind), "shop", name);
                 let has_service = document.as_ref().is_none_or(|document| world.service_of(document).is_some());
-                prop_assert!(has_service || (kind == "Deployment" && lacks), "{kind} {name}: {object:?}");
+                prop_assert!(has_service, "{kind} {name}: {object:?}");
             }
         }
         for service in world.0.services() {

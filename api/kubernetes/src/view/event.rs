@@ -13,7 +13,7 @@ use super::World;
 use super::meta::{content, time, uid};
 use super::node;
 use super::origin::Origin;
-use super::pod_status::{bound_node, explain};
+use super::pod_status::{bound_node, explain, lacks_data, lacks_volume};
 use crate::kinds::{known, named};
 
 /// Events are shown for at most this many of a service's newest tasks.
@@ -82,9 +82,10 @@ impl World {
         let error = status.reason.as_ref().map_or_else(|| status.message.clone(), explain);
         let is_restart = task.restart.is_some_and(|restart| restart.count > 0);
         events.extend(match status.state {
-            _ if matches!(status.reason, Some(Reason::BindSourceMissing { .. })) => {
+            _ if matches!(status.reason, Some(Reason::BindSourceMissing { .. })) || lacks_volume(task) => {
                 Some(event("FailedMount", error, status.at))
             }
+            _ if lacks_data(task) => Some(event("Failed", format!("Error: {error}"), status.at)),
             state if state < TaskState::Starting && is_restart && status.reason.is_none() => {
                 Some(event("BackOff", "Back-off restarting failed containers".to_owned(), task.meta.created_at))
             }
@@ -173,7 +174,7 @@ impl World {
     fn problems(&self, namespace: Option<&str>) -> Vec<Value> {
         let prefix = namespace.map_or_else(|| Kind::Problem.prefix(), |namespace| Kind::Problem.path(namespace, ""));
         let show = |document: std::sync::Arc<skep_proto::model::Document>| {
-            let WorkloadProblem { kind, name, message } = document.read().ok()?;
+            let WorkloadProblem { kind, name, message, .. } = document.read().ok()?;
             let kind = named(&kind)?;
             let workload = self.document(kind, document.namespace(), &name)?;
             let object = json!({"kind": kind.kind, "apiVersion": kind.api_version(), "name": name,

@@ -97,6 +97,11 @@ impl World {
         self.managers_support(Feature::ObjectLifeCycle)
     }
 
+    /// A worker that is down takes no pods.
+    pub fn nodes_support(&self, feature: Feature) -> bool {
+        skep_operations::pod_network::is_supported(&*self.0, feature)
+    }
+
     pub fn managers_support(&self, feature: Feature) -> bool {
         self.0.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
     }

@@ -1,6 +1,7 @@
 //! The status of a pod, from the state of its task.
 
 use serde_json::{Value, json};
+use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::pod::Role;
 use skep_proto::model::status::{ContainerRun, PodContainerState, PodContainerStatus, Reason, TaskPhase};
 use skep_proto::model::task::RestartCondition;
@@ -62,8 +63,9 @@ pub fn of(task: &Task, context: &Context) -> Value {
         json!({"type": kind, "status": if holds { "True" } else { "False" }, "lastTransitionTime": at,
             "lastProbeTime": null})
     };
+    let is_past_init = lacks_variable(task) && has_turn(task, 0);
     let mut conditions = vec![
-        condition("Initialized", !is_stuck && (is_initialized || is_ended || restarts > 0)),
+        condition("Initialized", is_past_init || (!is_stuck && (is_initialized || is_ended || restarts > 0))),
         condition("Ready", is_ready),
         condition("ContainersReady", is_ready),
         condition("PodScheduled", bound_node(task).is_some()),
@@ -164,7 +166,7 @@ impl Containers<'_> {
                 let has_succeeded = matches!(state, PodContainerState::Ended { run } if run.exit_code == 0);
                 // The task may still wait for a health check of an image, which the probes do not include.
                 let is_ready = own.is_ready && (task.is_ready() || self.step != Some(TaskPhase::Ready));
-                (self.own_state(state), own.is_started, if is_init { has_succeeded } else { is_ready })
+                (self.own_state(state, index), own.is_started, if is_init { has_succeeded } else { is_ready })
             }
             None => (self.shared_state(index, is_main), self.is_initialized, task.is_ready()),
         };
@@ -187,8 +189,9 @@ impl Containers<'_> {
             "restartCount": earlier.saturating_add(reported.map_or(0, |own| own.restarts))})
     }
 
-    fn own_state(&self, state: PodContainerState) -> Value {
+    fn own_state(&self, state: PodContainerState, index: usize) -> Value {
         match state {
+            PodContainerState::Waiting if lacks_data(self.task) => self.waiting_for_data(index),
             PodContainerState::Waiting => self.waiting("PodInitializing"),
             PodContainerState::Running { started_at } => json!({"running": {"startedAt": time(started_at)}}),
             PodContainerState::BackingOff => self.waiting("CrashLoopBackOff"),
@@ -205,6 +208,7 @@ impl Containers<'_> {
             _ if is_main && step == Some(TaskPhase::BackingOff) => self.waiting("CrashLoopBackOff"),
             _ if is_main && step == Some(TaskPhase::Initializing) => self.waiting("PodInitializing"),
             _ if is_main && is_initialized => json!({"running": {"startedAt": at}}),
+            _ if state < TaskState::Running && lacks_data(task) => self.waiting_for_data(index),
             Some(reason) if is_uncreated && is_about_another(reason, task, index) => {
                 json!({"waiting": {"reason": "ContainerCreating"}})
             }
@@ -225,6 +229,15 @@ impl Containers<'_> {
         }
     }
 
+    /// The kubelet mounts all volumes before any container, and reads the variables of each at its turn.
+    fn waiting_for_data(&self, index: usize) -> Value {
+        let has_init = self.task.spec.containers.iter().any(|spec| role(spec) != Role::Main);
+        if lacks_variable(self.task) && has_turn(self.task, index) {
+            return self.waiting("CreateContainerConfigError");
+        }
+        json!({"waiting": {"reason": if has_init { "PodInitializing" } else { "ContainerCreating" }}})
+    }
+
     /// Whether it waits for an init container.
     fn has_not_had_its_turn(&self, index: usize) -> bool {
         let has_init =
@@ -243,6 +256,40 @@ impl Containers<'_> {
 
 fn reported(task: &Task, index: usize) -> Option<&PodContainerStatus> {
     task.status.pod.as_ref()?.containers.get(index)
+}
+
+fn role(spec: &ContainerSpec) -> Role {
+    spec.pod.as_ref().map_or(Role::Main, |pod| pod.role)
+}
+
+/// Whether the init containers and sidecars before a container are done.
+fn has_turn(task: &Task, index: usize) -> bool {
+    let containers = &task.spec.containers;
+    let is_main = containers.get(index).is_none_or(|spec| role(spec) == Role::Main);
+    let mut before = containers.iter().enumerate().filter(|(other, _)| is_main || *other < index);
+    before.all(|(other, spec)| match (role(spec), reported(task, other)) {
+        (Role::Main, _) => true,
+        (_, None) => false,
+        (Role::Sidecar, Some(own)) => own.is_started,
+        (Role::Init, Some(own)) => matches!(own.state, Some(PodContainerState::Ended { run }) if run.exit_code == 0),
+    })
+}
+
+/// Whether the pod waits for a ConfigMap or Secret.
+pub fn lacks_data(task: &Task) -> bool {
+    matches!(task.status.reason, Some(Reason::DataMissing { .. }))
+}
+
+/// Whether it is one that a volume needs.
+pub fn lacks_volume(task: &Task) -> bool {
+    let Some(Reason::DataMissing { is_secret, name, .. }) = &task.status.reason else { return false };
+    // All volumes were there when its first container started.
+    task.status.pod.is_none()
+        && task.spec.containers.iter().filter_map(PodDetails::of).any(|pod| pod.mounts(*is_secret, name))
+}
+
+fn lacks_variable(task: &Task) -> bool {
+    lacks_data(task) && !lacks_volume(task)
 }
 
 /// Whether the reason names the image of another container of the pod.
@@ -308,6 +355,10 @@ mod tests {
 
     /// A pod with the main containers `a` and `b`.
     fn shown(state: TaskState, reason: Option<Reason>, pod: Option<PodStatus>) -> Value {
+        of(&task(state, reason, pod), &Context::default())
+    }
+
+    fn task(state: TaskState, reason: Option<Reason>, pod: Option<PodStatus>) -> Task {
         let details = PodContainer { details: Some(Box::default()), ..PodContainer::default() };
         let container = |name: &str| ContainerSpec {
             name: name.into(),
@@ -315,7 +366,7 @@ mod tests {
             pod: Some(details.clone()),
             ..Default::default()
         };
-        let task = Task {
+        Task {
             id: TaskId(1),
             meta: Meta::default(),
             service: None,
@@ -330,8 +381,7 @@ mod tests {
             attachments: Vec::new(),
             ports: Vec::new(),
             restart: None,
-        };
-        of(&task, &Context::default())
+        }
     }
 
     fn each(status: &Value, pointer: &str) -> Value {
@@ -349,6 +399,27 @@ mod tests {
         assert_eq!(waiting(text), json!({"reason": "CreateContainerError", "message": message}));
         assert_eq!(waiting("manifest for web:2 not found: manifest unknown")["reason"], "ErrImagePull");
         assert_eq!(waiting("configmap \"images\" not found")["reason"], "CreateContainerConfigError");
+    }
+
+    #[test]
+    fn a_missing_secret_is_shown_for_the_container_whose_turn_it_is() {
+        let reason = Reason::DataMissing { is_secret: true, name: "redis".into(), key: None };
+        let mut task = task(TaskState::Preparing, Some(reason), None);
+        Arc::make_mut(&mut task.spec).containers[1].pod.as_mut().unwrap().role = Role::Init;
+        let shown = |task: &Task| {
+            let status = of(task, &Context::default());
+            let reason = |list: &str| status[list][0]["state"]["waiting"]["reason"].clone();
+            let initialized = &status["conditions"][0]["status"];
+            json!([status["phase"], initialized, reason("initContainerStatuses"), reason("containerStatuses")])
+        };
+        assert_eq!(shown(&task), json!(["Pending", "False", "CreateContainerConfigError", "PodInitializing"]));
+        let at = Timestamp(0);
+        let run = ContainerRun { exit_code: 0, is_out_of_memory: false, started_at: at, finished_at: at };
+        let containers = [PodContainerState::Waiting, PodContainerState::Ended { run }]
+            .map(|state| PodContainerStatus { state: Some(state), ..Default::default() });
+        task.status.state = TaskState::Starting;
+        task.status.pod = Some(PodStatus { phase: TaskPhase::Initializing, containers: containers.into() });
+        assert_eq!(shown(&task), json!(["Pending", "True", null, "CreateContainerConfigError"]));
     }
 
     #[test]

@@ -147,7 +147,8 @@ pub fn admit(
     }
     let warnings = |object: &Value, (read, position): (Read, usize)| -> Vec<Finding> {
         // A Service may come before the pods that it selects, and after a StatefulSet.
-        let own = read.warnings.into_iter().filter(|one| one.object == position && one.kind != ProblemKind::Missing);
+        let may_come = |one: &Finding| matches!(one.kind, ProblemKind::Missing | ProblemKind::Awaited);
+        let own = read.warnings.into_iter().filter(|one| one.object == position && !may_come(one));
         own.filter(|warning| !is_usual(object, &warning.field)).collect()
     };
     let mut found = warnings(object, (read, position));

@@ -110,6 +110,9 @@ pub struct WorkloadProblem {
     pub kind: String,
     pub name: String,
     pub message: String,
+    /// The generation that stays held for a missing ConfigMap or Secret, because a release up to 0.5.0 has held it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<u64>,
 }
 
 impl ApplyRecord {

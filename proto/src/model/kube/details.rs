@@ -155,6 +155,12 @@ impl PodDetails {
         of_variables.chain(self.projections().map(|file| &file.from)).flatten()
     }
 
+    /// Whether a volume of the container needs the object. That holds up the whole pod, and a variable only its container.
+    pub fn mounts(&self, is_secret: bool, name: &str) -> bool {
+        let mut data = self.projections().filter_map(|file| file.from.as_ref());
+        data.any(|data| data.is_secret == is_secret && data.name == name && !data.optional)
+    }
+
     /// Whether the container gets a token or the cluster's roots.
     pub fn needs_identity(&self) -> bool {
         self.projections().any(|file| matches!(file.kind, ProjectionKind::Token | ProjectionKind::Roots))

@@ -51,7 +51,16 @@ fn files_follow_their_objects_and_variables_are_those_of_the_start() {
         }),
     );
     let login = object("v1", "Secret", "login", json!({"stringData": {"password": "{{hunter2}}"}}));
-    cluster.apply("default", &[settings("info"), login, workload("Deployment", "site", spec, json!({}))]);
+    let mounts = json!([{"name": "memory", "mountPath": "/memory"}]);
+    let mut init = container("init", "echo ran > /memory/init");
+    init["volumeMounts"] = mounts.clone();
+    let waiting = json!({
+        "initContainers": [init],
+        "containers": [{"envFrom": [{"configMapRef": {"name": "later"}}], "volumeMounts": mounts}],
+        "volumes": [{"name": "memory", "emptyDir": {"medium": "Memory"}}],
+    });
+    let waiting = pod("waiting", running(IDLE, waiting));
+    cluster.apply("default", &[settings("info"), login, workload("Deployment", "site", spec, json!({})), waiting]);
     let site = "deployment/site";
     cluster.prints(site, "echo $BOTH $MEMORY", "info {{hunter2}} $(LEVEL) 64");
     let [name, uid] =
@@ -67,12 +76,14 @@ fn files_follow_their_objects_and_variables_are_those_of_the_start() {
         "/etc/site: empty level more /later: 400",
     );
     assert!(!lab.docker("m1", "service inspect default_site").expect("it exists").contains("hunter2"));
+    cluster.shows("get pod waiting", "0/1 CreateContainerConfigError");
 
     // The next daemon keeps them up to date.
     lab.lab("kill m1").and_then(|_| lab.lab("start m1")).expect("it starts again");
     cluster.shows("get pods", "1/1 Running");
     cluster.apply("default", &[settings("debug"), object("v1", "ConfigMap", "later", json!({"data": {"new": "1"}}))]);
     cluster.prints(&name, "echo $(cat /etc/site/level) $(cat /fixed) $LEVEL $(ls /later)", "debug info info new");
+    cluster.prints("waiting", "echo $new $(cat /memory/init)", "1 ran");
     cluster.apply("default", &[object("v1", "ConfigMap", "later", json!({"data": {"new": "1"}, "immutable": true}))]);
     assert!(
         cluster

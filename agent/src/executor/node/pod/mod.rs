@@ -109,7 +109,7 @@ impl Member {
         self.container.as_ref().is_some_and(|container| is_live(container.state.status))
     }
 
-    fn was_never_started(&self) -> bool {
+    pub fn was_never_started(&self) -> bool {
         self.container.is_some() && !self.is_live() && self.end().is_none()
     }
 
@@ -188,6 +188,15 @@ pub fn restart_pause(ends: u32) -> Duration {
             Duration::from_secs(10).saturating_mul(1u32.checked_shl(more - 2).unwrap_or(u32::MAX)).min(LONGEST_PAUSE)
         }
     }
+}
+
+/// The containers with which a task begins, whether they exist or not; none once it has begun.
+pub fn first_to_start(members: &[Member]) -> Vec<usize> {
+    if members.iter().any(|member| member.is_live() || member.end().is_some()) {
+        return Vec::new();
+    }
+    let first_init = members.iter().position(|member| member.role != Role::Main);
+    first_init.map_or_else(|| (0..members.len()).collect(), |index| vec![index])
 }
 
 /// The containers to be started now, in this order.

@@ -82,6 +82,14 @@ fn exit(code: i32, error: &str) -> Containers {
 }
 
 #[test]
+fn a_pod_begins_with_its_first_init_container_or_with_all_main_ones() {
+    let first = |all: All<'_>| first_to_start(&members(all));
+    assert_eq!(first(&[(Main, None), (Main, None)]), [0, 1]);
+    assert_eq!(first(&[(Main, created()), (Sidecar, created()), (Init, created())]), [1]);
+    assert!(first(&[(Main, created()), (Init, ended(0, 1))]).is_empty());
+}
+
+#[test]
 fn each_container_of_a_pod_has_its_own_state_and_readiness() {
     use skep_proto::model::status::{PodContainerState as State, TaskPhase};
     let mut all = members(&[(Main, runs()), (Main, runs()), (Init, ended(0, 1))]);

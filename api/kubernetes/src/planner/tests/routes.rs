@@ -99,7 +99,10 @@ fn a_rule_says_what_it_lacks_and_goes_with_its_ingress() {
 #[test]
 fn a_new_guard_reaches_a_workload_that_cannot_be_updated() {
     let mut cluster = with(&[ingress("admin", "/admin", &[]), service("admin"), deployment("admin", 1, "x:1", None)]);
-    cluster.put(deployment("admin", 1, "x:2", Some("missing")));
+    let mut next = deployment("admin", 1, "x:2", None);
+    next["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "v", "persistentVolumeClaim": {"claimName": "missing"}}]);
+    cluster.put(next);
     cluster.put(ingress("admin", "/admin", &[("auth-secret", "users")]));
     cluster.put(users("auth"));
     cluster.settle();

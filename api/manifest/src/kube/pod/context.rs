@@ -86,6 +86,16 @@ impl<'a> Context<'a> {
         self.has_details() && !self.objects.known.is_api
     }
 
+    /// Reports a missing ConfigMap or Secret, or a missing key. A stored object may still come, and its container waits
+    /// for it. Values that are copied or attached must be there now.
+    pub fn lacks_data(&self, location: SourceLocation, message: String, problems: &mut Problems) {
+        if self.has_details() && self.objects.known.is_api {
+            problems.warn_awaited(location, message);
+        } else {
+            problems.add_missing(location, message);
+        }
+    }
+
     /// See [`Model::Second`].
     pub fn has_life_cycle(&self) -> bool {
         matches!(self.model, Model::Second { has_life_cycle: true, .. })

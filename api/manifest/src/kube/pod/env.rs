@@ -132,14 +132,14 @@ fn reference<'a>(
     }
     let found = context.objects.data(kind, &context.owner.namespace, &name);
     if found.is_none() && !optional {
-        problems.add_missing(node.location, missing(kind, &name, context));
+        context.lacks_data(node.location, missing(kind, &name, context), problems);
     }
     found.map(|data| (data, key)).filter(|(data, key)| {
         let is_there = !needs_key || data.values.contains_key(key);
         if !is_there && data.names.contains_key(key) {
             problems.add(node.location, needs_content(data, key));
         } else if !is_there && !optional {
-            problems.add_missing(node.location, format!("{name} has no key {key:?}"));
+            context.lacks_data(node.location, format!("{name} has no key {key:?}"), problems);
         }
         is_there
     })
@@ -338,7 +338,7 @@ pub fn unresolved(
     variables
 }
 
-/// Reads a reference like `secretKeyRef` or `configMapRef`, and checks that it can be resolved now.
+/// Reads a reference like `secretKeyRef` or `configMapRef`, and reports it if it cannot be resolved now.
 fn refer(variable: &mut Variable, field: &Entry, context: &Context<'_>, problems: &mut Problems) {
     let (is_secret, needs_key) = (field.key.starts_with("secret"), field.key.ends_with("KeyRef"));
     let kind = if is_secret { FileKind::Secret } else { FileKind::Config };

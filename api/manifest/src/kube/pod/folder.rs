@@ -111,8 +111,10 @@ fn of_data(node: &Node, is_secret: bool, mode: u32, context: &Context<'_>, probl
     };
     match (data, chosen.iter().find(lacks)) {
         _ if from.optional => {}
-        (None, _) => problems.add_missing(node.location, env::missing(kind, &from.name, context)),
-        (_, Some((key, ..))) => problems.add_missing(node.location, format!("{} has no key {key:?}", from.name)),
+        (None, _) => context.lacks_data(node.location, env::missing(kind, &from.name, context), problems),
+        (_, Some((key, ..))) => {
+            context.lacks_data(node.location, format!("{} has no key {key:?}", from.name), problems)
+        }
         (Some(_), None) => {}
     }
     if chosen.is_empty() {
