@@ -20,8 +20,8 @@ use axum::body::Body;
 use http::Response;
 use skep_operations::Backend;
 use skep_operations::access::Credential;
-use skep_proto::model::TaskState;
 use skep_proto::model::kube::guest::EphemeralContainer;
+use skep_proto::model::{Task, TaskState};
 
 use crate::kinds::known;
 use crate::options::{LogOptions, ProcessOptions, Query};
@@ -29,6 +29,7 @@ use crate::refusal::Refusal;
 use crate::request::{Call, Target};
 use crate::view::{World, guest};
 use container::Container;
+use logs::Span;
 
 /// Answers a request for a stream of a pod.
 pub async fn answer(
@@ -41,10 +42,10 @@ pub async fn answer(
     if !query.all("dryRun").is_empty() {
         return Err(Refusal::bad(format!("dryRun is not supported for {}", target.sub)));
     }
-    let container = find(backend, target, query).await?;
+    let (container, span) = find(backend, target, query).await?;
     match target.sub.as_str() {
         "log" => {
-            let log = logs::answer(&container, LogOptions::read(query)?, (backend.clock)()).await?;
+            let log = logs::answer(&container, span, LogOptions::read(query)?, (backend.clock)()).await?;
             protocol::log(call, credential, log)
         }
         "portforward" => protocol::forward(call, credential, container),
@@ -58,8 +59,8 @@ pub async fn answer(
     }
 }
 
-/// The container that the request means, and its node.
-async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<Container, Refusal> {
+/// The container that the request means, its node, and the part of its log.
+async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<(Container, Span), Refusal> {
     let world = World(backend.control()?.current_state().await?);
     let (namespace, name) = (target.namespace(), target.name());
     let wanted = query.text("container");
@@ -76,13 +77,11 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<C
     let mut task = pod.task;
     let is_previous = query.is_true("previous");
     let is_waiting = target.sub == "log" && task.status.state < TaskState::Starting;
-    if is_previous || is_waiting {
+    let status = |task: &Task| task.status.pod.as_ref()?.containers.get(found.1).cloned();
+    let in_task = status(&task).filter(|_| is_previous).and_then(|own| Span::previous(&own));
+    if (is_previous && in_task.is_none()) || is_waiting {
         // Between two restarts users want to know why the containers failed.
-        let was_restarted = task.status.pod.as_ref().is_some_and(|pod| pod.last_runs().any(|(at, _)| at == found.1));
         let text = match is_previous {
-            true if was_restarted => {
-                format!("the container was restarted within pod {name:?}, so its log continues: leave out --previous")
-            }
             true => format!("previous terminated container {wanted:?} in pod {name:?} not found"),
             false => format!("container in pod {name:?} is waiting to start: {}", task.status.description()),
         };
@@ -91,5 +90,6 @@ async fn find(backend: &Backend, target: &Target, query: &mut Query) -> Result<C
     let id = skep_proto::model::ContainerId::of_task(task.id, found.1);
     let node = task.node.ok_or_else(|| Refusal::bad(format!("pod {name} has no node yet")))?;
     let is_tty = task.spec.containers.get(found.1).is_some_and(|spec| spec.tty);
-    Ok(Container { remote: Arc::clone(&backend.remote), node, id, is_tty })
+    let span = in_task.or_else(|| status(&task).as_ref().map(Span::latest)).unwrap_or_default();
+    Ok((Container { remote: Arc::clone(&backend.remote), node, id, is_tty }, span))
 }
