@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use ipnet::IpNet;
+use ipnet::{IpNet, Ipv4Net};
+use skep_proto::model::kube::namespace::dns_address;
 use skep_proto::model::pod::PortRedirect;
 use skep_proto::model::service::{EndpointMode, VirtualIp};
 use skep_proto::model::view::{NetworkView, ServiceView};
@@ -133,7 +134,8 @@ pub fn sandbox_tables(vips: &Vips, networks: &BTreeSet<NetworkId>, dns: DnsPorts
 pub fn add_for_pod(
     tables: &mut Vec<Table>,
     isolation: &Isolation,
-    (nodes, shared): (&[IpNet], Option<IpNet>),
+    (nodes, shared): (&[IpNet], Option<Ipv4Net>),
+    dns: DnsPorts,
     ipv6: bool,
 ) {
     if let Some(shared) = shared {
@@ -143,6 +145,7 @@ pub fn add_for_pod(
             Rule::new().was_dnat().source(shared).oif_not("lo").masquerade(),
         ];
         tables[0].base("api", Kind::Nat, Hook::Postrouting, SRCNAT, rules);
+        tables[0].base("kube-dns", Kind::Nat, Hook::Output, DSTNAT, resolver_rules(shared, dns));
     }
     if ipv6 && !isolation.is_open() && tables.len() == 1 {
         tables.push(sandbox_table(Ip::V6, std::iter::empty(), None));
@@ -150,6 +153,17 @@ pub fn add_for_pod(
     for (table, ip) in tables.iter_mut().zip([Ip::V4, Ip::V6]) {
         isolation.add_to(table, ip, nodes);
     }
+}
+
+/// Leads the address of the Service `kube-dns` to the sandbox's own name server.
+pub(super) fn resolver_rules(shared: Ipv4Net, dns: DnsPorts) -> Vec<Rule> {
+    dns_address(shared).map(|address| queries(address, dns).into()).unwrap_or_default()
+}
+
+fn queries(to: Ipv4Addr, dns: DnsPorts) -> [Rule; 2] {
+    [(UDP, dns.udp), (TCP, dns.tcp)].map(|(protocol, port)| {
+        Rule::new().destination(Ipv4Net::from(to)).destination_port(protocol, DNS).dnat_to(NAME_SERVER.into(), port)
+    })
 }
 
 /// The changes of a sandbox's tables for changed virtual addresses on its networks. Chains that become unused are not
@@ -233,11 +247,7 @@ fn sandbox_table<'a>(ip: Ip, vips: impl Iterator<Item = (IpAddr, &'a VipBackends
     let sets = [(CHOSEN, chosen), (ALL, all), (TASKS, tasks), (PORTS, ports)];
     table.sets.extend(sets.map(|(name, set)| (name.to_owned(), set)));
     let choose = || vec![Rule::of(ip).verdict_by_destination(CHOSEN)];
-    let server = IpAddr::V4(NAME_SERVER);
-    let ask = |protocol, port| {
-        Rule::of(ip).destination(IpNet::from(server)).destination_port(protocol, DNS).dnat_to(server, port)
-    };
-    let mut output: Vec<Rule> = dns.into_iter().flat_map(|dns| [ask(UDP, dns.udp), ask(TCP, dns.tcp)]).collect();
+    let mut output: Vec<Rule> = dns.into_iter().flat_map(|dns| queries(NAME_SERVER, dns)).collect();
     output.extend(choose());
     table.base("vip-output", Kind::Nat, Hook::Output, DSTNAT, output);
     table.base("vip-output-again", Kind::Nat, Hook::Output, DSTNAT + 1, choose());

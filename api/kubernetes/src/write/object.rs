@@ -218,7 +218,7 @@ fn check_changeable(world: &World, target: &Target, name: &str) -> Result<(), Re
     let advice = match target.kind.kind {
         "Endpoints" => "lists the pods that its Service selects: change that",
         "EndpointSlice" => "follows the selector or the Endpoints of its Service: change those",
-        "Service" if is_builtin(&target.kind, target.namespace(), name) => "leads to this API, and cannot be changed",
+        "Service" if is_builtin(&target.kind, target.namespace(), name) => "is part of skep, and cannot be changed",
         "Service" => "is one of docker: change it with docker service update",
         "PersistentVolumeClaim" => "belongs to its StatefulSet: change the template there",
         "Job" if world.run(target.namespace(), name).is_some() => "is a run of its CronJob: change that",

@@ -28,6 +28,8 @@ pub const API_PORT: u16 = 6443;
 /// The names of the Kubernetes API in pods.
 pub const API_NAMES: [&str; 3] =
     ["kubernetes.default.svc.cluster.local", "kubernetes.default.svc", "kubernetes.default"];
+/// The namespace and the name of the Service of the cluster's resolver.
+pub const DNS_SERVICE: (&str, &str) = ("kube-system", "kube-dns");
 /// Labels of the members of a StatefulSet.
 pub const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 pub const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
@@ -235,4 +237,9 @@ pub fn halves(subnet: Ipv4Net) -> Option<(Ipv4Net, Ipv4Net)> {
 /// The address of the Kubernetes API: the first one for Services.
 pub fn api_address(subnet: Ipv4Net) -> Option<Ipv4Addr> {
     halves(subnet)?.1.hosts().next()
+}
+
+/// The address of [`DNS_SERVICE`]: the one before the API's, which no release has given to a Service.
+pub fn dns_address(subnet: Ipv4Net) -> Option<Ipv4Addr> {
+    Some(halves(subnet)?.1.network())
 }

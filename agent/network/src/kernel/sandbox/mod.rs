@@ -133,8 +133,9 @@ impl LiveSandbox {
         let gateways = record.links.iter().filter(|link| link.kind == LinkKind::Task).flat_map(SandboxLink::gateways);
         let on_mesh = mesh.into_iter().flat_map(|range| [range.into(), twin_net(range).into()]);
         let nodes: Vec<IpNet> = gateways.map(IpNet::from).chain(on_mesh).collect();
-        let shared = pods.subnet_among(&networks).map(IpNet::from);
-        add_for_pod(&mut tables, isolation, (&nodes, shared), record.links.iter().any(|link| link.address6.is_some()));
+        let shared = pods.subnet_among(&networks);
+        let has_ipv6 = record.links.iter().any(|link| link.address6.is_some());
+        add_for_pod(&mut tables, isolation, (&nodes, shared), self.dns, has_ipv6);
         tables
     }
 

@@ -16,7 +16,7 @@ use imbl::OrdMap;
 use ipnet::{IpNet, Ipv4Net};
 use skep_proto::model::NetworkId;
 use skep_proto::model::kube::backends::Resolved;
-use skep_proto::model::kube::namespace::POD_NETWORK;
+use skep_proto::model::kube::namespace::{DNS_SERVICE, POD_NETWORK};
 use skep_proto::model::view::NetworkView;
 
 use super::change::{Backends, Change};
@@ -61,8 +61,9 @@ impl Pods {
         self.network.filter(|(id, _)| networks.contains(id)).map(|(_, subnet)| subnet)
     }
 
+    /// The namespaces that may have names.
     pub fn names(&self) -> BTreeSet<String> {
-        self.namespaces.keys().cloned().collect()
+        self.namespaces.keys().cloned().chain([DNS_SERVICE.0.to_owned()]).collect()
     }
 
     fn resolve(&mut self, view: &NetworkView, backends: &Backends, names: &BTreeSet<String>) {

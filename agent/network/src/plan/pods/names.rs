@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use skep_proto::model::NetworkId;
 use skep_proto::model::kube::backends::Pod;
-use skep_proto::model::kube::namespace::{API_NAMES, KubeService, api_address};
+use skep_proto::model::kube::namespace::{API_NAMES, DNS_SERVICE, KubeService, api_address, dns_address};
 use skep_proto::model::service::Protocol;
 
 use super::{Pods, Resolved};
@@ -27,12 +27,23 @@ impl Pods {
     }
 
     pub fn names_in(&self, namespace: &str) -> Vec<Name> {
-        let Some(resolved) = self.namespaces.get(namespace) else { return Vec::new() };
-        let mut names = Vec::new();
+        let mut names = if namespace == DNS_SERVICE.0 { self.names_of_resolver() } else { Vec::new() };
+        let Some(resolved) = self.namespaces.get(namespace) else { return names };
         resolved.spec.services.iter().for_each(|service| add_names(resolved, service, &mut names));
         let of_pod = |address| (format!("{}.{namespace}.pod.cluster.local", dashed(address)), Some(address));
         names.extend(resolved.pods.values().filter_map(|pod| pod.address).map(of_pod));
         names
+    }
+
+    /// A stored Service of the same name takes its place.
+    fn names_of_resolver(&self) -> Vec<Name> {
+        let (namespace, name) = DNS_SERVICE;
+        let mut stored = self.namespaces.get(namespace).into_iter().flat_map(|own| &own.spec.services);
+        if stored.any(|service| service.name == name) {
+            return Vec::new();
+        }
+        let address = self.network.and_then(|(_, subnet)| dns_address(subnet)).map(IpAddr::V4);
+        DOMAINS.map(|domain| (format!("{name}.{namespace}{domain}"), address)).into()
     }
 }
 

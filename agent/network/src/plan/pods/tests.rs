@@ -96,6 +96,24 @@ fn a_service_that_selects_a_pod_of_an_earlier_release_leaves_its_name_to_the_zon
 }
 
 #[test]
+fn the_resolver_has_a_name_until_a_stored_service_takes_it() {
+    let mut view = view(&[], "a");
+    let mut index = ZoneIndex::of(sources(&view));
+    let addresses = |view: &NetworkView| {
+        let names = Pods::of(view, &Backends::of(view)).names_in("kube-system").into_iter();
+        Vec::from_iter(names.filter(|(name, _)| name == "kube-dns.kube-system.svc.cluster.local").map(|name| name.1))
+    };
+    assert!(index.zones()[&ZoneKey::Overlay(NET)].known("kube-dns.kube-system.svc.cluster.local").is_some());
+    assert_eq!(addresses(&view), [Some([10, 43, 0, 0].into())]);
+    let own = KubeService { name: "kube-dns".into(), address: Some([10, 43, 0, 10].into()), ..KubeService::default() };
+    let namespace = Namespace { name: "kube-system".into(), services: vec![own], ..Namespace::default() };
+    view.namespaces.insert("kube-system".into(), Arc::new(namespace));
+    assert_eq!(addresses(&view), [Some([10, 43, 0, 10].into())]);
+    index.update(sources(&view));
+    assert_eq!(index.zones(), ZoneIndex::of(sources(&view)).zones());
+}
+
+#[test]
 fn a_pod_whose_service_is_being_removed_keeps_its_rules() {
     let mut view = view(&[(2, true), (3, true)], "a");
     let is_open = |view: &NetworkView, task| {

@@ -138,7 +138,10 @@ async fn the_service_of_the_api_and_the_default_accounts_always_exist() {
     let service = "/api/v1/namespaces/default/services/kubernetes";
     store(&mut cluster, Role::Admin, "DELETE", service, &json!({})).await;
     let services = cluster.world().list(known("Service"), None);
-    assert_eq!(services.iter().map(key).collect::<Vec<_>>(), [("default".to_owned(), "kubernetes".to_owned())]);
+    assert_eq!(
+        services.iter().map(key).collect::<Vec<_>>(),
+        [("default", "kubernetes"), ("kube-system", "kube-dns")].map(|(a, b)| (a.to_owned(), b.to_owned()))
+    );
     assert_eq!(
         (&services[0]["spec"]["clusterIP"], &services[0]["spec"]["ports"][0]["port"]),
         (&json!("10.43.0.1"), &json!(443))
