@@ -31,6 +31,8 @@ mod split;
 mod standbys;
 mod volumes;
 pub mod way_in;
+pub(crate) mod webhooks;
+mod workloads;
 
 pub(crate) use health::code_of_check;
 pub(crate) use nodes::no_leader;
@@ -65,6 +67,8 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     found.extend(ports::find(overview));
     found.extend(documents::find(overview));
     found.extend(deletions::find(overview));
+    found.extend(webhooks::find(overview));
+    found.extend(workloads::not_deployed(overview));
     found.extend(limits::find(overview));
     found.extend(releases::find(overview));
     found.extend(repositories::find(overview));
@@ -138,6 +142,10 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
     let is_data_at_risk = found.iter().any(|f| f.outcome == Outcome::Failed && is_about_data(f));
     let has_bad_route =
         found.iter().any(|finding| matches!(finding.code, Code::RouteClosed | Code::IngressGuardIgnored));
+    let has_bad_object = found.iter().any(|finding| {
+        finding.outcome == Outcome::Failed
+            && matches!(finding.code, Code::ObjectNotDeployed | Code::KubernetesWebhookUnavailable)
+    });
     let unreadable = overview.documents.unreadable.len();
     let of_all = |n: usize| format!("{} of {}", number(n), count(services, "service"));
     let of_nodes = [(down, "down"), (silent, "silent")].into_iter().filter(|(n, _)| *n > 0);
@@ -152,6 +160,7 @@ pub fn summary(overview: &Overview, found: &[Finding]) -> String {
         (0, 0) if unreadable > 0 => format!("{} cannot be read", count(unreadable, "stored document")),
         (0, 0) if is_data_at_risk => "Backups or standbys need attention".into(),
         (0, 0) if has_bad_route => "A route needs attention".into(),
+        (0, 0) if has_bad_object => "An object of Kubernetes needs attention".into(),
         (0, 0) if services == 0 => format!("{} ready, no services yet", count(nodes, "node")),
         (0, 0) if updating > 0 => format!("{} {} being updated", count(updating, "service"), are(updating)),
         _ if unknown > 0 => with_nodes(format!("{} may not be running", of_all(absent))),

@@ -139,6 +139,10 @@ pub struct Overview {
     pub annotated: Vec<Arc<skep_proto::model::Document>>,
     /// The documents with the routes of Ingresses.
     pub ingress_routes: Vec<Arc<skep_proto::model::Document>>,
+    /// The records of the objects of Kubernetes that cannot be put into effect.
+    pub problems: Vec<Arc<skep_proto::model::Document>>,
+    /// The documents with the Services and workloads of namespaces.
+    pub namespaces: Vec<Arc<skep_proto::model::Document>>,
     /// With their requests, which are not in the state: empty until the caller has asked the leader.
     pub routes: Vec<RouteStatus>,
     /// Positions of the nodes.
@@ -342,6 +346,8 @@ impl Overview {
             documents: DocumentChecks::new(state, earlier.map(|earlier| &earlier.documents)),
             annotated: ANNOTATED.iter().flat_map(|prefix| state.documents(prefix)).collect(),
             ingress_routes: state.documents(&Kind::Routes.prefix()),
+            problems: state.documents(&Kind::Problem.prefix()),
+            namespaces: state.documents(&Kind::Namespace.prefix()),
             releases: crate::findings::releases::last(state, audience),
             undelivered: crate::findings::alerts::undelivered(state),
             conflicts: skep_backend::ownership::conflicts(state),

@@ -115,6 +115,6 @@ impl Autoscaler {
     }
 
     pub fn report_missing(&self, problems: &mut Problems) {
-        problems.add_missing(self.meta.location, format!("the files have no {} {}", self.target.0, self.target.1));
+        problems.add_missing(self.meta.location, format!("there is no {} {} to scale", self.target.0, self.target.1));
     }
 }

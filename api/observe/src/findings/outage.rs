@@ -161,7 +161,7 @@ fn last_ended(service: &ServiceOverview) -> Option<&Task> {
 }
 
 /// When the outage began, and how many tasks have ended since then.
-fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usize) {
+pub fn beginning(overview: &Overview, service: &ServiceOverview) -> (Timestamp, usize) {
     let tasks = &**service.tasks;
     let oldest_live = tasks.iter().filter(|task| is_live(task)).map(|task| task.meta.created_at).min();
     let last_change = || tasks.iter().map(|task| task.meta.updated_at).fold(service.service.meta.updated_at, Ord::max);

@@ -13,7 +13,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, about_service, dependencies, in_place, outage, placement, restarts, routes, volumes};
+use super::{Outputs, about_service, dependencies, in_place, outage, placement, restarts, routes, volumes, workloads};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -38,6 +38,8 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         dependencies::find(overview, service),
         outage_or_update(outage, stopped_update(overview, service)),
         restarting,
+        workloads::failed_job(service),
+        workloads::not_ready(overview, service),
     ];
     // The first of the worst, so that a warning hides no failure.
     let mut found = candidates.into_iter().flatten().min_by_key(|finding| Reverse(finding.outcome))?;
@@ -178,6 +180,11 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
         ]);
         let cause = "A bind mount uses a path of the node on which the task runs.";
         (Code::ServiceBindSourceMissing, format!("{name} cannot start: {} on {place}", summary(last)), cause.to_owned())
+    } else if let Some(Reason::DataMissing { is_secret, .. }) = reason {
+        let kind = if *is_secret { "Secret" } else { "ConfigMap" };
+        advice.insert(0, Advice::text(&format!("Create or complete that {kind} in the pod's namespace")));
+        let cause = "The pod waits for it, and then starts by itself.";
+        (Code::ServiceCannotStart, format!("{name} cannot start: {}", last.status.error()), cause.to_owned())
     } else if last.status.state != TaskState::Failed {
         (Code::ServiceCannotStart, format!("{name} cannot start: {}", last.status.error()), String::new())
     } else {

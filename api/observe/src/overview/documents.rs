@@ -1,4 +1,4 @@
-//! Which stored documents cannot be read, and which objects wait for a finalizer.
+//! Which stored documents cannot be read, which objects wait for a finalizer, and which call webhooks.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,13 +8,30 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::document::Cause;
 use skep_proto::model::{Document, DocumentId, Timestamp};
 
+use crate::findings::webhooks::{self, Webhook};
+
 #[derive(Debug, Clone, Default)]
 pub struct DocumentChecks {
     /// By path.
     pub unreadable: Vec<(Arc<Document>, Cause)>,
     pub terminating: Vec<(Arc<Document>, Arc<Deletion>)>,
+    pub webhooks: Vec<(Arc<Document>, Arc<Webhook>)>,
     /// The others, with their versions. Helm's releases alone can be many megabytes.
-    readable: HashMap<(DocumentId, u64), Option<Arc<Deletion>>>,
+    readable: HashMap<(DocumentId, u64), Extract>,
+}
+
+/// What findings need of a document.
+#[derive(Debug, Clone)]
+struct Extract {
+    deletion: Option<Arc<Deletion>>,
+    webhooks: Vec<Arc<Webhook>>,
+}
+
+impl Extract {
+    fn of(document: &Document) -> Self {
+        let webhooks = webhooks::of(document).into_iter().map(Arc::new).collect();
+        Self { deletion: Deletion::of(document).map(Arc::new), webhooks }
+    }
 }
 
 /// A deletion that has begun.
@@ -31,10 +48,11 @@ impl DocumentChecks {
         for document in state.documents("") {
             let key = (document.id, document.meta.version.0);
             let known = earlier.and_then(|earlier| earlier.readable.get(&key)).cloned();
-            match known.map_or_else(|| document.check().map(|()| Deletion::of(&document).map(Arc::new)), Ok) {
-                Ok(deletion) => {
-                    checks.terminating.extend(deletion.clone().map(|deletion| (document, deletion)));
-                    checks.readable.insert(key, deletion);
+            match known.map_or_else(|| document.check().map(|()| Extract::of(&document)), Ok) {
+                Ok(extract) => {
+                    checks.webhooks.extend(extract.webhooks.iter().map(|one| (Arc::clone(&document), Arc::clone(one))));
+                    checks.terminating.extend(extract.deletion.clone().map(|deletion| (document, deletion)));
+                    checks.readable.insert(key, extract);
                 }
                 Err(error) => checks.unreadable.push((document, error.cause)),
             }

@@ -119,6 +119,10 @@ codes! {
         ServiceAwaitsDependency(Service): "failed; warning while a task serves",
         /// A service that should run has had no ready task for a minute, and no other code says why.
         ServiceNotRunning(Service): "failed; warning while its volume moves",
+        /// A pod has not been ready for five minutes, while other pods of its workload serve.
+        PodsNotReady(Service): "warning",
+        /// A Job of Kubernetes was stopped at its deadline.
+        JobFailed(Service): "failed",
         /// Its only running tasks are on nodes that are silent, or whose daemon is away.
         ServiceMayNotBeRunning(Service): "warning",
         /// An update has waited a minute for a dependency. The previous version serves.
@@ -243,6 +247,11 @@ codes! {
         /// A Kubernetes object has waited ten minutes for a finalizer. Only the oldest object of each finalizer is
         /// named.
         DeletionBlocked(Document): "warning",
+        /// A Kubernetes workload, Service or autoscaler has had no effect for a minute, for example because a claim is
+        /// missing.
+        ObjectNotDeployed(Document): "failed; warning for an autoscaler",
+        /// The Service of an admission or conversion webhook has had no ready pod for a minute.
+        KubernetesWebhookUnavailable(Document): "failed; warning if its failures are ignored",
     }
 }
 
