@@ -313,6 +313,7 @@ fn specification(request: &SandboxRequest, defaults: &DnsConfig) -> Result<Sandb
         sysctls: options.sysctls.clone(),
     };
     spec.link_options = request.link_options.iter().map(options).collect();
+    spec.is_host_relay = request.is_host_relay;
     spec.extras.no_ipv6 = request.no_ipv6;
     spec.extras.link_local = request.link_local.iter().map(|(network, address)| (kind(network), *address)).collect();
     // Each setting by itself, as with Docker.

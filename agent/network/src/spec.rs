@@ -77,6 +77,10 @@ pub struct SandboxSpec {
     /// Stored on disk after `link_options`.
     #[serde(skip)]
     pub extras: SandboxExtras,
+    /// It has no containers, and relays connections between the node and its first overlay. Stored on disk after
+    /// `extras`.
+    #[serde(skip)]
+    pub is_host_relay: bool,
 }
 
 /// Addresses of a sandbox on local networks that are not the usual ones.
@@ -123,6 +127,7 @@ impl SandboxSpec {
             links: Vec::new(),
             link_options: Vec::new(),
             extras: SandboxExtras::default(),
+            is_host_relay: false,
         }
     }
 }

@@ -35,6 +35,8 @@ pub struct SandboxRequest {
     pub link_local: Vec<(LinkedNetwork, IpAddr)>,
     /// Its links to bridges get no IPv6 addresses.
     pub no_ipv6: bool,
+    /// It has no containers, and relays connections between the node and its only overlay.
+    pub is_host_relay: bool,
 }
 
 impl SandboxRequest {
@@ -51,6 +53,7 @@ impl SandboxRequest {
             link_options: Vec::new(),
             link_local: Vec::new(),
             no_ipv6: false,
+            is_host_relay: false,
         }
     }
 

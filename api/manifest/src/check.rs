@@ -134,7 +134,7 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
             faults.push(format!("the network {} is named twice", attachment.target));
         }
     }
-    if networks.len() > 1 && networks.iter().any(|network| *network == "host") {
+    if networks.len() > 1 && networks.iter().any(|network| *network == "host") && !spec.task.has_host_relay() {
         faults.push("a service on the host's network has no other network".into());
     }
     if faults.is_empty() {

@@ -20,14 +20,20 @@ pub const NOT_INCLUDED: &str = "it is being deleted, or one of its documents can
 
 pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
     let own = state.services().into_iter().filter(|service| service.spec.annotations.is_of(stack));
-    let services: BTreeMap<_, _> = own.map(|one| (one.spec.annotations.name.clone(), present(state, &one))).collect();
+    let has_host_relays = skep_operations::pod_network::is_supported(state, Feature::HostRelays);
+    let services: BTreeMap<_, _> =
+        own.map(|one| (one.spec.annotations.name.clone(), present(state, &one, has_host_relays))).collect();
     // A node of an earlier release that joins later must not turn pods back.
     let is_supported = state.nodes().iter().all(|node| node.supports(Feature::AppliedPods))
         || seen(state, &Wanted { name: stack.to_owned(), ..Wanted::default() }).values().next().is_some();
-    StackContext { subnet: is_supported.then(|| skep_operations::pod_network::subnet(state)).flatten(), services }
+    StackContext {
+        subnet: is_supported.then(|| skep_operations::pod_network::subnet(state)).flatten(),
+        has_host_relays,
+        services,
+    }
 }
 
-fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
+fn present(state: &dyn ClusterState, service: &Service, has_host_relays: bool) -> PresentPods {
     let task = &service.spec.task;
     let first = task.networks.first().and_then(|first| state.network(first.target.parse().ok()?));
     // An export describes a service of kubectl by its spec alone.
@@ -35,6 +41,8 @@ fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
     let model = details.map_or(Model::First, |_| Model::Second {
         shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
         has_life_cycle: true,
+        has_host_relay: task.has_host_relay()
+            || (has_host_relays && task.networks.iter().all(|own| own.target != "host")),
     });
     let images =
         |container: &ContainerSpec| [Some(container.image.clone()), container.labels.get(IMAGE_LABEL).cloned()];

@@ -83,6 +83,8 @@ pub enum Feature {
     SharedPorts,
     /// A pod's container waits on its node for a missing ConfigMap or Secret, without a limit.
     AwaitedData,
+    /// A pod on the node's network has a [relay](super::TaskSpec::has_host_relay) on the network of pods.
+    HostRelays,
     /// An apply is a transaction, and no manager looks for its record.
     Transactions,
     /// The services of a stack wait for its pre-deploy steps.
@@ -130,6 +132,7 @@ impl Feature {
             | Self::PathProbes => 16,
             Self::SharedPorts
             | Self::AwaitedData
+            | Self::HostRelays
             | Self::Transactions
             | Self::Phases
             | Self::JudgedAnswers

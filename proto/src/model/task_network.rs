@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use super::kube::details::PodDetails;
 use super::task::NetworkAttachmentSpec;
 use super::{ServiceSpec, TaskSpec};
 
@@ -24,6 +25,12 @@ impl TaskSpec {
     /// The name of the service in whose task's network namespace this one runs.
     pub fn shared_network(&self) -> Option<&str> {
         self.networks.iter().find_map(|network| network.target.strip_prefix(SHARED_NETWORK))
+    }
+
+    /// Whether it is a pod on the node's network that is also attached to the network of pods. It then has a sandbox
+    /// without containers, which relays connections between that network and the node.
+    pub fn has_host_relay(&self) -> bool {
+        matches!(&self.networks[..], [host, _] if host.target == "host") && PodDetails::of_task(self).is_some()
     }
 
     pub fn has_fixed_address(&self) -> bool {

@@ -64,7 +64,10 @@ impl PersistedSandbox {
     pub fn write(&self, path: &Path) -> Result<(), NetworkError> {
         let spec = &self.record.spec;
         let ipv6 = Ipv6Part::of(&self.record);
-        record::write(path, &(self, ipv6, &spec.ranges, &spec.links, &spec.link_options, &spec.extras))
+        record::write(
+            path,
+            &(self, ipv6, &spec.ranges, &spec.links, &spec.link_options, &spec.extras, spec.is_host_relay),
+        )
     }
 
     /// Reads a record; `None` when there is none.
@@ -76,6 +79,7 @@ impl PersistedSandbox {
             persisted.record.spec.links = record::next_part(&mut rest)?;
             persisted.record.spec.link_options = record::next_part(&mut rest)?;
             persisted.record.spec.extras = record::next_part(&mut rest)?;
+            persisted.record.spec.is_host_relay = record::next_part(&mut rest)?;
             Ok(persisted)
         })
     }

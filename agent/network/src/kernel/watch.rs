@@ -78,10 +78,12 @@ impl ObservedLinks {
     }
 
     /// Whether the node's end of a task link has its addresses and routes.
-    fn is_set_up(&self, index: u32, link: &SandboxLink) -> bool {
+    fn is_set_up(&self, index: u32, record: &Record, link: &SandboxLink) -> bool {
         let has_route = |address| self.routes.contains(&(IpNet::from(address), Via::Link(index), MAIN_TABLE));
         let has_address = |address| self.addresses.contains(&(index, IpNet::from(address)));
-        link.addresses().all(has_route) && link.gateways().all(has_address)
+        link.addresses().all(has_route)
+            && link.gateways().all(has_address)
+            && sandbox::relayed_route(record, index).is_none_or(|route| self.routes.contains(&route))
     }
 }
 
@@ -373,9 +375,9 @@ impl Inner {
                 }
                 LinkKind::Task => match node_links.get(&names.task_link(record.slot)) {
                     Some(ours) if ours.up => {
-                        if !observed.is_set_up(ours.index, link) {
+                        if !observed.is_set_up(ours.index, record, link) {
                             let mut node = Rtnl::open(&self.netns).step("open rtnetlink")?;
-                            sandbox::set_up_task_link(self, &mut node, &ours.name, link)?;
+                            sandbox::set_up_task_link(self, &mut node, record, link)?;
                         }
                         true
                     }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
@@ -71,6 +71,11 @@ impl Requests {
     pub fn replace_route(&mut self, to: impl Into<IpNet>, via: Via, table: u32) -> &mut Self {
         let message = route(to.into(), via, table);
         self.push(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_REPLACE, NO_ERROR)
+    }
+
+    /// Adds an IPv4 route after those with the same destination. The kernel uses the first one.
+    pub fn append_route(&mut self, (to, via, table): Route) -> &mut Self {
+        self.push(RouteNetlinkMessage::NewRoute(route(to, via, table)), NLM_F_CREATE | NLM_F_APPEND, EXISTS)
     }
 
     /// Adds or replaces a route whose packets have at most `mtu` bytes.

@@ -24,8 +24,8 @@ use crate::nft::rule::{Rule, TCP, UDP};
 use crate::nft::table::{Chain, Family, Field, Hook, Ip, Kind, MapTo, Set, Table, Value, concat, octets};
 use crate::spec::DnsPorts;
 
-const DSTNAT: i32 = -100;
-const SRCNAT: i32 = 100;
+pub(super) const DSTNAT: i32 = -100;
+pub(super) const SRCNAT: i32 = 100;
 
 /// The tasks behind a virtual address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -109,7 +109,7 @@ const DNS: u16 = 53;
 /// Map from virtual address to the chain of the matching size.
 const CHOSEN: &str = "vips";
 /// Set of all virtual addresses, including those without tasks.
-const ALL: &str = "vip-addresses";
+pub(super) const ALL: &str = "vip-addresses";
 /// Map from virtual address and number to a task's address.
 const TASKS: &str = "backends";
 /// Map from virtual address, protocol and port to the translated port.

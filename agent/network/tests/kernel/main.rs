@@ -9,6 +9,7 @@ mod dns;
 mod doctor;
 mod encryption;
 mod faults;
+mod host_relay;
 mod ipv6;
 mod ipv6_life;
 mod ipv6_mixed;

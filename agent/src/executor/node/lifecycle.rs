@@ -73,6 +73,15 @@ impl NodeExecutor {
         })
     }
 
+    /// `None` for containers on the node's network.
+    async fn sandbox_of_containers(&self, unit: &TaskUnit) -> Option<Sandbox> {
+        if unit.spec.task.has_host_relay() {
+            None
+        } else {
+            self.runner.network.sandbox(Owner::Task(unit.task.id)).await
+        }
+    }
+
     pub(super) async fn task_state(&self, unit: &TaskUnit) -> Containers {
         let members = self.members(unit);
         let running =
@@ -303,7 +312,7 @@ impl NodeExecutor {
         if unit.spec.task.containers.iter().all(|spec| spec.pod.is_none()) {
             return;
         }
-        let sandbox = self.runner.network.sandbox(Owner::Task(unit.task.id)).await;
+        let sandbox = self.sandbox_of_containers(unit).await;
         for index in 0..unit.spec.task.containers.len() {
             self.watch(unit, index, sandbox.as_ref(), false);
         }
@@ -446,7 +455,7 @@ impl NodeExecutor {
         if let Some(hook) = &pod.pre_stop
             && !left().is_zero()
         {
-            let sandbox = self.runner.network.sandbox(Owner::Task(unit.task.id)).await;
+            let sandbox = self.sandbox_of_containers(unit).await;
             let target = target(id, sandbox.as_ref());
             let done = run_action(&self.runner.containers, &target, hook, left());
             let done = tokio::time::timeout(left(), done).await;

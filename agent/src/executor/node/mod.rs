@@ -182,7 +182,8 @@ impl NodeExecutor {
         if let Connection::Sandbox(request) = &mut connection {
             request.join(self.joined_bridges(unit));
         }
-        Ok(self.runner.connect(connection).await.map_err(RunError::from)?)
+        let connection = self.runner.connect(connection).await.map_err(RunError::from)?;
+        Ok(if unit.spec.task.has_host_relay() { Connection::Host } else { connection })
     }
 
     /// The containers of a task that exist, with those that its spec no longer names.

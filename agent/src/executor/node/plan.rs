@@ -56,6 +56,11 @@ pub fn connection(
     if let Some(guest) = guest(unit) {
         return Ok(Connection::Container(guest.network_of()));
     }
+    if unit.spec.task.has_host_relay() {
+        let request = SandboxRequest::new(Owner::Task(unit.task.id));
+        let overlays = overlays(unit, node);
+        return Ok(Connection::Sandbox(SandboxRequest { overlays, task_link: true, is_host_relay: true, ..request }));
+    }
     let wanted = &unit.spec.task.networks;
     let alone = |name: &str| if wanted.len() == 1 { Ok(()) } else { Err(ConnectionError::Alone(name.to_owned())) };
     let mut bridge = false;

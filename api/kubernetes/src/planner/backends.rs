@@ -64,7 +64,14 @@ impl Inputs<'_> {
                     let ports = Vec::from_iter(pod.ports().filter(|port| !port.name.is_empty()).map(NamedPort::from));
                     // They are unknown once its revision is deleted.
                     let ports = if ports.is_empty() { workload.ports.clone() } else { ports };
-                    Workload { labels: pod.metadata.labels, ports, relabelled: BTreeMap::new(), ..workload.clone() }
+                    let has_host_relay = task.spec.has_host_relay();
+                    Workload {
+                        labels: pod.metadata.labels,
+                        ports,
+                        has_host_relay,
+                        relabelled: BTreeMap::new(),
+                        ..workload.clone()
+                    }
                 });
             }
             workload.earlier = earlier;

@@ -46,6 +46,7 @@ impl Inputs<'_> {
             models: models.collect(),
             ports,
             has_life_cycle: self.world.has_life_cycle(),
+            has_host_relays: self.world.nodes_support(Feature::HostRelays),
             gateway: gateway(self.world),
             lacks_filters: has_ingress && lacks_filters(self.world),
             names: names.collect(),
@@ -83,6 +84,8 @@ impl Inputs<'_> {
         Model::Second {
             shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
             has_life_cycle: has_it || (is_replaced() && self.world.has_life_cycle()),
+            has_host_relay: service.spec.task.has_host_relay()
+                || (is_replaced() && self.world.nodes_support(Feature::HostRelays)),
         }
     }
 }

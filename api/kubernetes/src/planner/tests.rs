@@ -223,6 +223,37 @@ fn an_update_that_an_earlier_release_has_held_for_a_secret_waits_for_the_next_ch
 }
 
 #[test]
+fn a_pod_on_the_nodes_network_gets_a_relay_with_its_next_template() {
+    let mut cluster = Cluster::default();
+    let home = |replicas, image| {
+        let mut home = deployment("home", replicas, image, None);
+        home["spec"]["template"]["spec"]["hostNetwork"] = true.into();
+        home["spec"]["template"]["spec"]["dnsPolicy"] = "ClusterFirstWithHostNet".into();
+        home
+    };
+    let task = |cluster: &Cluster| cluster.service("shop_home").unwrap().spec.task.clone();
+    cluster.add_worker_of_version(16);
+    cluster.put(home(1, "x:1"));
+    cluster.settle();
+    let earlier = task(&cluster);
+    cluster.upgrade();
+    cluster.put(home(2, "x:1"));
+    cluster.settle();
+    assert_eq!((task(&cluster), earlier.has_host_relay()), (earlier, false), "the upgrade replaces no pod");
+    cluster.put(home(2, "x:2"));
+    cluster.settle();
+    assert!(task(&cluster).has_host_relay());
+    let dns = task(&cluster).containers[0].dns.clone().unwrap();
+    let resolver = cluster.world().get(known("Service"), "kube-system", "kube-dns").unwrap();
+    assert_eq!(
+        json!([dns.nameservers, dns.search[0]]),
+        json!([resolver["spec"]["clusterIPs"], "shop.svc.cluster.local"])
+    );
+    let status = &cluster.world().pods(Some("shop"))[0]["status"];
+    assert_eq!(status["podIPs"], json!([{"ip": "10.0.0.1"}]));
+}
+
+#[test]
 fn what_docker_changed_stays_until_the_manifest_changes() {
     let mut cluster = Cluster::default();
     cluster.put(deployment("web", 1, "x:1", Some("s")));

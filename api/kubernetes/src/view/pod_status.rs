@@ -86,10 +86,10 @@ let has_succeeded = matches!(reported(task, index).and_then(|own| own.state), So
         conditions[3]["message"] =
             json!(task.status.reason.as_ref().map_or_else(|| task.status.message.clone(), explain));
     }
-    let mut addresses =
-        Vec::from_iter(task.attachments.iter().take(1).flat_map(|a| &a.addresses).map(|a| a.addr().to_string()));
-    addresses
-        .extend(context.host.clone().filter(|_| task.spec.networks.iter().any(|network| network.target == "host")));
+    let addresses = match task.spec.networks.iter().any(|network| network.target == "host") {
+        true => Vec::from_iter(context.host.clone()),
+        false => task.attachments.iter().take(1).flat_map(|a| &a.addresses).map(|a| a.addr().to_string()).collect(),
+    };
     let mut status = json!({"phase": phase, "conditions": conditions, "startTime": created});
     if bound_node(task).is_none() && restarts == 0 {
         return status;

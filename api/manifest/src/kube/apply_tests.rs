@@ -108,7 +108,12 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
         let mut problems = crate::Problems::new();
         let nodes = crate::yaml::parse(problems.file("", &text), &text, &mut problems);
         let objects = Vec::from_iter(nodes.into_iter().filter(|node| !node.is_null()).flat_map(items).map(in_stack));
-        let known = ClusterContext { subnet: cluster.subnet, has_life_cycle: true, ..ClusterContext::default() };
+        let known = ClusterContext {
+            subnet: cluster.subnet,
+            has_life_cycle: true,
+            has_host_relays: true,
+            ..ClusterContext::default()
+        };
         let stored = super::objects::read_with("demo", &Vec::from_iter(&objects), known);
         let files = Vec::from_iter(objects.iter().map(Value::to_string)).join("\n---\n");
         let applied = read(&files, &cluster, &[]);
@@ -249,7 +254,7 @@ fn an_export_has_the_policies_and_changes_nothing() {
         networks: observed.networks.iter().map(|(name, seen)| (name.clone(), seen.spec.to_json())).collect(),
         files: observed.files.iter().filter_map(exported).collect(),
         objects: observed.last.as_ref().unwrap().objects.clone(),
-        cluster: with_web(Model::Second { shared_first: true, has_life_cycle: true }),
+        cluster: with_web(Model::Second { shared_first: true, has_life_cycle: true, has_host_relay: true }),
     };
     let text = super::export::export(&from).unwrap_or_else(|why| panic!("{why}")).text;
     for part in ["kind: NetworkPolicy", "defaultMode: 288", "containerPort: 8080"] {

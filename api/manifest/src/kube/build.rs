@@ -17,7 +17,7 @@ use skep_proto::settings::normalise_service;
 use super::extension;
 use super::frontends::{self, Frontends};
 use super::ingress::labels::Routes;
-use super::known::NEEDS_DETAILS;
+use super::known::{NEEDS_DETAILS, NEEDS_RELAY};
 use super::meta::{DEFAULT, Meta};
 use super::network::{Names, Networks, OF_EACH_TASK};
 use super::object::Objects;
@@ -168,11 +168,12 @@ impl Build<'_> {
         selected.extend(services.iter().map(|(index, _)| *index));
         let services: Vec<&Service> = services.into_iter().map(|(_, service)| service).collect();
         let is_second = context.has_details();
-        let services = if is_second { reaching(services, meta, &pod, problems) } else { services };
+        let is_cut_off = pod.host_network && !context.has_host_relay();
+        let services = if is_second && is_cut_off { unreached(&services, meta, problems) } else { services };
         let (mut endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
         let routes = self.frontends(&name, &services, Some(&pod));
-        if is_second && !pod.host_network {
+        if is_second && !is_cut_off {
             let kept = frontends::kept(self.objects, &name, &services);
             kept.iter().for_each(|service| self.frontends.add_ports(service, &name));
             let ports = endpoint_and_names(workload, &kept, (&pod, true), problems).0.ports;
@@ -180,6 +181,8 @@ impl Build<'_> {
         }
         let networks = if let Some(declared) = meta.networks(self.stack, problems) {
             self.networks.attach_to(declared, &names, meta.location, &mut self.parts.external_networks)
+        } else if pod.host_network && !is_cut_off {
+            self.networks.with_host_relay()
         } else if pod.host_network {
             if let Some(service) = services.first() {
                 let text = format!("the pods of {} use the node's own network: no Service can reach them", meta.name);
@@ -296,21 +299,15 @@ impl Build<'_> {
     }
 }
 
-/// No Service reaches pods on the node's network. Their endpoints are listed all the same.
-fn reaching<'a>(
-    mut services: Vec<&'a Service>,
-    workload: &Meta,
-    pod: &Pod,
-    problems: &mut Problems,
-) -> Vec<&'a Service> {
-    if pod.host_network {
-        for Service { meta, .. } in services.drain(..) {
-            let text =
-                format!("the Service {} sends no connections to {}, which has hostNetwork", meta.name, workload.name);
-            problems.warn(meta.location, text);
-        }
+/// No Service reaches pods on the node's network that have no relay. Their endpoints are listed all the same.
+fn unreached<'a>(services: &[&Service], workload: &Meta, problems: &mut Problems) -> Vec<&'a Service> {
+    for Service { meta, .. } in services {
+        let (service, pods) = (&meta.name, &workload.name);
+        let text =
+            format!("the Service {service} sends no connections to {pods}, which has hostNetwork: {NEEDS_RELAY}");
+        problems.warn(meta.location, text);
     }
-    services
+    Vec::new()
 }
 
 /// Whether a Service whose selector matches routes to the pods. Tests and migrations of charts have the application's

@@ -48,6 +48,8 @@ pub struct ClusterContext {
     pub authenticated: Vec<Route>,
     /// Whether all managers have cluster version 14.
     pub has_life_cycle: bool,
+    /// Whether all nodes can give a pod on their network a relay.
+    pub has_host_relays: bool,
     /// A node has a release without the [filters](skep_proto::model::route::filters) of routes.
     pub lacks_filters: bool,
     /// For each Service that may have backends although it selects no template: the name of a service without tasks,
@@ -68,6 +70,8 @@ pub struct ClusterContext {
 pub struct StackContext {
     /// `None` while a node has a release that needs the first model.
     pub subnet: Option<Ipv4Net>,
+    /// See [`ClusterContext::has_host_relays`].
+    pub has_host_relays: bool,
     /// The services of the stack, by name.
     pub services: BTreeMap<String, PresentPods>,
 }
@@ -91,13 +95,16 @@ pub enum Model {
         shared_first: bool,
         /// Containers have termination messages, and the files with a bare pod's labels follow them.
         has_life_cycle: bool,
+        /// With `hostNetwork`, the task has a [relay](skep_proto::model::TaskSpec::has_host_relay).
+        #[serde(default)]
+        has_host_relay: bool,
     },
 }
 
 impl StackContext {
     /// For checking files while no cluster answers.
     pub fn of_any_cluster() -> Self {
-        Self { subnet: "10.42.0.0/15".parse().ok(), ..Self::default() }
+        Self { subnet: "10.42.0.0/15".parse().ok(), has_host_relays: true, ..Self::default() }
     }
 }
 
@@ -109,6 +116,7 @@ impl ClusterContext {
             present: stack.services.clone(),
             is_mixed: has_compose || stack.services.values().any(|present| present.model == Model::First),
             has_life_cycle: true,
+            has_host_relays: stack.has_host_relays,
             ..Self::default()
         }
     }
@@ -130,7 +138,11 @@ impl Objects {
         if !known.is_current() || workload.meta.is_docker() {
             return Model::First;
         }
-        let second = Model::Second { shared_first: !known.is_mixed, has_life_cycle: known.has_life_cycle };
+        let second = Model::Second {
+            shared_first: !known.is_mixed,
+            has_life_cycle: known.has_life_cycle,
+            has_host_relay: known.has_host_relays,
+        };
         if known.is_api {
             let key = (workload.kind.as_str().to_owned(), workload.meta.name.clone());
             return known.models.get(&key).copied().unwrap_or(second);
@@ -146,7 +158,15 @@ impl Objects {
                 || !workload.needs_details.is_empty()
                 || problems(Model::First) > problems(second)
         };
-        if present.model == Model::First && must_change() { second } else { present.model }
+        match present.model {
+            Model::First if must_change() => second,
+            Model::Second { shared_first, has_life_cycle, has_host_relay: false }
+                if present.lacks_image_of(workload) =>
+            {
+                Model::Second { shared_first, has_life_cycle, has_host_relay: known.has_host_relays }
+            }
+            model => model,
+        }
     }
 }
 
@@ -165,3 +185,5 @@ impl PresentPods {
 
 /// Why a setting is refused without the second model.
 pub(super) const NEEDS_DETAILS: &str = "upgrade all nodes first; a workload with skep.defaults cannot have it";
+/// Why a pod on the node's network is cut off from the other pods.
+pub(super) const NEEDS_RELAY: &str = "upgrade all nodes, and then change the pod template";

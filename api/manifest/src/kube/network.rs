@@ -106,13 +106,23 @@ impl Networks {
         model: Model,
     ) -> Vec<NetworkAttachmentSpec> {
         let (Model::Second { shared_first, .. }, Some(subnet)) = (model, self.subnet) else { return own };
+        let position = if shared_first && !self.dual.contains(namespace) { 0 } else { own.len() };
+        own.insert(position, self.take_shared(subnet));
+        own
+    }
+
+    /// Attachments of a pod on its node's network, whose relay is on the network that all pods share.
+    pub fn with_host_relay(&mut self) -> Vec<NetworkAttachmentSpec> {
+        let host = NetworkAttachmentSpec { target: "host".into(), ..NetworkAttachmentSpec::default() };
+        [host].into_iter().chain(self.subnet.map(|subnet| self.take_shared(subnet))).collect()
+    }
+
+    fn take_shared(&mut self, subnet: Ipv4Net) -> NetworkAttachmentSpec {
         // The planner of the API creates it, also for `skep apply`: it belongs to no stack.
         if self.is_api {
             self.used.insert(POD_NETWORK.to_owned(), shared_network(subnet));
         }
-        let position = if shared_first && !self.dual.contains(namespace) { 0 } else { own.len() };
-        own.insert(position, NetworkAttachmentSpec { target: POD_NETWORK.into(), ..NetworkAttachmentSpec::default() });
-        own
+        NetworkAttachmentSpec { target: POD_NETWORK.into(), ..NetworkAttachmentSpec::default() }
     }
 }
 

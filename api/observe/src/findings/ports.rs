@@ -6,7 +6,7 @@ use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
 
 use super::about_service;
-use crate::overview::{Overview, ServiceOverview};
+use crate::overview::{NodeOverview, Overview, ServiceOverview, is_live};
 
 /// The worst one of each service: a program such as sshd is on every node.
 pub fn find(overview: &Overview) -> Vec<Finding> {
@@ -18,7 +18,16 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     }
     let of_service = |service: &ServiceOverview| {
         let pairs = service.service.endpoint.ports.iter().flat_map(|port| {
-            let contesting = listeners.get(&port.published).into_iter().flatten().filter(|(_, own)| own.contests(port));
+            // The program is then the service's own pod, which gets the clients either way.
+            let is_own = move |node: &NodeOverview| {
+                let mut tasks = service.tasks.iter().filter(|task| is_live(task) && task.node == Some(node.node.id));
+                port.published == Some(port.target) && tasks.any(|task| task.spec.has_host_relay())
+            };
+            let contesting = listeners
+                .get(&port.published)
+                .into_iter()
+                .flatten()
+                .filter(move |(node, own)| own.contests(port) && !is_own(node));
             contesting.map(|(node, own)| (own.blocks(port), node, own))
         });
         let (blocks, node, own) = pairs.min_by_key(|(blocks, ..)| !blocks)?;

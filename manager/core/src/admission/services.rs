@@ -8,7 +8,8 @@ use skep_cluster::ControlError;
 use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
 use skep_proto::model::extensions::{Extensions, remove_marks};
-use skep_proto::model::kube::namespace::dns_label;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::namespace::{POD_NETWORK, dns_label};
 use skep_proto::model::kube::pod_security::Policy;
 use skep_proto::model::pre_deploy::PreDeployRun;
 use skep_proto::model::service::{Endpoint, UpdateState, UpdateStatus};
@@ -251,7 +252,10 @@ fn resolve_networks(spec: &mut ServiceSpec, state: &State) -> Result<(), Control
             return Err(ControlError::InvalidArgument(format!("the network {} is named twice", attachment.target)));
         }
     }
-    if seen.contains("host") && seen.len() > 1 {
+    let is_relayed = spec.task.has_host_relay()
+        && state.supports(Feature::HostRelays)
+        && networks::find(state, POD_NETWORK).is_ok_and(|network| seen.contains(&network.id.to_string()));
+    if seen.contains("host") && seen.len() > 1 && !is_relayed {
         return Err(ControlError::InvalidArgument("a task on the host's network has no other network".into()));
     }
     Ok(())

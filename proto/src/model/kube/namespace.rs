@@ -63,6 +63,9 @@ pub struct Workload {
     /// The Service below whose name the pods have their host names, or empty.
     pub subdomain: String,
     pub has_members: bool,
+    /// The pods are on their nodes' network, and their addresses are those of their relays.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_host_relay: bool,
     /// The labels of the pods that clients have labelled, by the id of their task. They replace all others.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub relabelled: BTreeMap<String, Labels>,

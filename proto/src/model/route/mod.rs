@@ -226,7 +226,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), String> {
     }
     let routes = spec.routes();
     let own = spec.task.networks.iter().find(|network| ["host", "none"].contains(&network.target.as_str()));
-    if let Some(network) = own.filter(|_| !routes.is_empty()) {
+    if let Some(network) = own.filter(|_| !routes.is_empty() && !spec.task.has_host_relay()) {
         return Err(format!("a service on the network {} cannot have a route: remove the network", network.target));
     }
     super::autoscale::check(spec, !routes.is_empty())?;

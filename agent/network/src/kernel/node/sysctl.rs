@@ -16,6 +16,14 @@ pub const SWITCH: [(&str, &str); 3] = [
 /// For a sandbox: links have no IPv6, as with Docker, unless they are assigned an IPv6 address. See [`STATIC_IPV6`].
 pub const SANDBOX: [(&str, &str); 2] = [("ipv6/conf/default/disable_ipv6", "1"), ANY_WINDOW];
 
+/// For a host relay. It forwards packets back through the link on which they came, and queries to its name server.
+pub const HOST_RELAY: [(&str, &str); 4] = [
+    ("ipv4/ip_forward", "1"),
+    ("ipv4/conf/all/route_localnet", "1"),
+    ("ipv4/conf/all/send_redirects", "0"),
+    ("ipv4/conf/default/send_redirects", "0"),
+];
+
 /// For the node.
 pub const NODE: [(&str, &str); 1] = [("ipv4/ip_forward", "1")];
 

@@ -27,10 +27,11 @@ use crate::config::{LOOPBACK_TWIN, PORT_GROUP, TASK_GROUP};
 use crate::config::{mesh_range, twin_net};
 use crate::error::{NetworkError, Step};
 use crate::mac::Mac;
-use crate::netlink::{Neighbour, Requests, Rtnl, Veth, VethPeer, Via};
+use crate::netlink::{Neighbour, Requests, Route, Rtnl, Veth, VethPeer, Via};
 use crate::nft::Tables;
 use crate::nft::table::{Family, Table};
 use crate::plan::overlay::TABLE;
+use crate::plan::pods::host_relay::HostRelay;
 use crate::plan::pods::policy::Isolation;
 use crate::plan::relay;
 use crate::plan::vip::add_for_pod;
@@ -109,7 +110,8 @@ impl LiveSandbox {
             let state = inner.state();
             (state.pods.clone(), state.view.clone())
         };
-        let isolation = record.spec.task.and_then(|task| pods.isolation(&view, task));
+        let isolation =
+            record.spec.task.filter(|_| !record.spec.is_host_relay).and_then(|task| pods.isolation(&view, task));
         (isolation.unwrap_or_else(|| self.isolation.clone()), pods.sticky().collect())
     }
 
@@ -124,12 +126,19 @@ impl LiveSandbox {
     }
 
     fn required(&self, inner: &Inner, record: &Record, isolation: &Isolation) -> Vec<Table> {
-        let (vips, pods, mesh) = {
+        let (vips, pods, mesh, node) = {
             let state = inner.state();
-            (state.vips.clone(), state.pods.clone(), mesh_range(state.infra))
+            (state.vips.clone(), state.pods.clone(), mesh_range(state.infra), state.identity.underlay().v4)
         };
         let networks = record.networks();
-        let mut tables = sandbox_tables(&pods.vips_for(&record.spec.id, &vips), &networks, self.dns);
+        let (mut vips, relay) = (pods.vips_for(&record.spec.id, &vips), host_relay(record));
+        if let Some(relay) = relay {
+            relay.redirect(&mut vips, node);
+        }
+        let mut tables = sandbox_tables(&vips, &networks, self.dns);
+        if let Some(relay) = relay {
+            relay.add_to(&mut tables[0], node, self.dns);
+        }
         let gateways = record.links.iter().filter(|link| link.kind == LinkKind::Task).flat_map(SandboxLink::gateways);
         let on_mesh = mesh.into_iter().flat_map(|range| [range.into(), twin_net(range).into()]);
         let nodes: Vec<IpNet> = gateways.map(IpNet::from).chain(on_mesh).collect();
@@ -142,7 +151,8 @@ impl LiveSandbox {
     /// Applies changes of virtual addresses to its rules.
     pub fn update_rules(&mut self, inner: &Inner, record: &Record, changed: &Changed) -> Result<(), NetworkError> {
         let (isolation, sticky) = self.as_pod(inner, record);
-        if isolation != self.isolation || sticky != self.sticky || sticky.iter().any(|vip| changed.contains_key(vip)) {
+        let has_own_backends = record.spec.is_host_relay || sticky.iter().any(|vip| changed.contains_key(vip));
+        if isolation != self.isolation || sticky != self.sticky || has_own_backends {
             return self.load_rules(inner, record);
         }
         let networks = record.networks();
@@ -174,6 +184,9 @@ pub fn build(inner: &Inner, record: &Record) -> Result<Netns, NetworkError> {
     let id = &record.spec.id;
     let netns = Netns::create(&netns_path(&inner.config, id)).step("make a sandbox")?;
     sysctl::write(&netns, &sysctl::SANDBOX).step("set up a sandbox")?;
+    if record.spec.is_host_relay {
+        sysctl::write(&netns, &sysctl::HOST_RELAY).step("set up a sandbox")?;
+    }
     let mut inside = Rtnl::open(&netns).step("open rtnetlink")?;
     inside.send(Requests::new().set_up(LOOPBACK)).step("set up the links of a sandbox")?;
     add_links(inner, &netns, record, &record.links)?;
@@ -260,7 +273,7 @@ pub fn complete_task_link(inner: &Inner, netns: &Netns, record: &mut Record) -> 
     *link = task_link(link.name.clone(), link.address.addr(), gateway, true);
     let link = link.clone();
     let mut node = Rtnl::open(&inner.netns).step("open rtnetlink")?;
-    set_up_task_link(inner, &mut node, &inner.config.names().task_link(record.slot), &link)?;
+    set_up_task_link(inner, &mut node, record, &link)?;
     set_up_inside(netns, record, std::slice::from_ref(&link))?;
     set_default_routes(netns, record)?;
     Ok(true)
@@ -314,14 +327,20 @@ fn make_link(
             let mac = Some(Mac::GATEWAY);
             let veth = Veth { name: &name, mac, mtu, bridge: None, group: TASK_GROUP, peer: peer(mtu) };
             node.send(Requests::new().delete_link(&name).add_veth(&veth)).step("make a task link")?;
-            set_up_task_link(inner, node, &name, link)
+            set_up_task_link(inner, node, record, link)
         }
     }
 }
 
 /// Configures the node's end of a task link: the gateway address, which all task links share, and a route to the task's
 /// address.
-pub fn set_up_task_link(inner: &Inner, node: &mut Rtnl, name: &str, link: &SandboxLink) -> Result<(), NetworkError> {
+pub fn set_up_task_link(
+    inner: &Inner,
+    node: &mut Rtnl,
+    record: &Record,
+    link: &SandboxLink,
+) -> Result<(), NetworkError> {
+    let name = &inner.config.names().task_link(record.slot);
     let mut parameters = sysctl::of_link(name, &sysctl::TASK_LINK);
     match link.address6 {
         Some(_) => parameters.extend(sysctl::with_ipv6(name)),
@@ -337,11 +356,25 @@ pub fn set_up_task_link(inner: &Inner, node: &mut Rtnl, name: &str, link: &Sandb
         requests.replace_neighbour(index, Neighbour::Address(address, link.mac));
         requests.replace_route(IpNet::from(address), Via::Link(index), MAIN_TABLE);
     }
+    if let Some(route) = relayed_route(record, index) {
+        // Each relay has one, and the oldest is used: connections through it would break if a newer one took over.
+        requests.append_route(route);
+    }
     node.send(&requests).step("set up a task link")?;
     if let Some(address) = link.address6 {
         redirect_to_loopback(node, index, Some(address.addr()), LOOPBACK_TWIN);
     }
     Ok(())
+}
+
+fn host_relay(record: &Record) -> Option<HostRelay<'_>> {
+    if record.spec.is_host_relay { HostRelay::of(&record.links) } else { None }
+}
+
+/// The node's route through a host relay, whose task link has this index. It ends with that link.
+pub fn relayed_route(record: &Record, index: u32) -> Option<Route> {
+    let (subnet, gateway) = host_relay(record)?.route();
+    Some((subnet.into(), Via::Gateway(gateway.into(), index), MAIN_TABLE))
 }
 
 /// Removes links and namespace. Tries all steps, and returns the first error.

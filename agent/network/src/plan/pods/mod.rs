@@ -3,6 +3,7 @@
 //!
 //! A change is resolved for the namespaces that it concerns, each as a whole.
 
+pub mod host_relay;
 pub mod names;
 pub mod policy;
 mod services;

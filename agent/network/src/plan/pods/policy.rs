@@ -56,10 +56,23 @@ impl Pods {
             lists.peek()?;
             Some(lists.flatten().flat_map(|rule| self.allowed(namespace, rule, server)).collect())
         };
-        Some(Isolation {
-            ingress: direction(|policy| policy.ingress.as_ref(), Some(namespace.workload(pod))),
-            egress: direction(|policy| policy.egress.as_ref(), None),
-        })
+        let mut ingress: Option<Vec<_>> = direction(|policy| policy.ingress.as_ref(), Some(namespace.workload(pod)));
+        if let Some(allowed) = &mut ingress {
+            allowed.extend(self.host_relays());
+        }
+        Some(Isolation { ingress, egress: direction(|policy| policy.egress.as_ref(), None) })
+    }
+
+    /// A relay carries the connections of its whole node. So it counts as that node, and no selector matches it, which is
+    /// one of the two ways that Kubernetes allows ("NetworkPolicy and hostNetwork pods").
+    fn host_relays(&self) -> Option<Allowed> {
+        let with_any = self.namespaces.values().filter(|namespace| {
+            let mut templates = namespace.spec.workloads.iter().flat_map(|one| one.earlier.values().chain([one]));
+            templates.any(|template| template.has_host_relay)
+        });
+        let relays = with_any.flat_map(|one| one.pods.values().filter(|pod| one.workload(pod).has_host_relay));
+        let addresses = BTreeSet::from_iter(relays.filter_map(|pod| pod.address));
+        (!addresses.is_empty()).then_some(Allowed { peers: Peers::Pods(addresses), ports: None })
     }
 
     /// `server` has the named ports of an ingress rule. Those of an egress rule are each peer's.
@@ -70,7 +83,7 @@ impl Pods {
         let mut all = Vec::new();
         let mut pods: BTreeMap<Option<Vec<Ports>>, BTreeSet<IpAddr>> = BTreeMap::new();
         let mut add_pods = |namespace: &Resolved, selector| {
-            for pod in namespace.select(selector) {
+            for pod in namespace.select(selector).filter(|pod| !namespace.workload(pod).has_host_relay) {
                 pods.entry(ports(server.or(Some(namespace.workload(pod))))).or_default().extend(&pod.addresses);
             }
         };

@@ -3,7 +3,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use skep_proto::model::kube::namespace::{KubeService, Namespace, Policy, ServicePort, TargetPort, Workload};
+use skep_proto::model::kube::namespace::{
+    KubeService, Namespace, Policy, PolicyPeer, PolicyRule, ServicePort, TargetPort, Workload,
+};
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::network::Subnet;
 use skep_proto::model::service::{EndpointMode, Protocol};
@@ -111,6 +113,23 @@ fn the_resolver_has_a_name_until_a_stored_service_takes_it() {
     assert_eq!(addresses(&view), [Some([10, 43, 0, 10].into())]);
     index.update(sources(&view));
     assert_eq!(index.zones(), ZoneIndex::of(sources(&view)).zones());
+}
+
+#[test]
+fn policies_treat_a_pod_on_the_nodes_network_as_its_node() {
+    let mut view = view(&[(2, true), (3, true)], "a");
+    let isolation = |view: &NetworkView| whole(view, &Vips::new()).0.isolation(view, TaskId(2)).unwrap();
+    let to_b = || {
+        let peer = PolicyPeer::Pods { namespaces: None, pods: Selector::of_labels(app("b")) };
+        Some(vec![PolicyRule { peers: vec![peer], ports: Vec::new() }])
+    };
+    let policy = &mut Arc::make_mut(&mut view.namespaces["shop"]).policies[0];
+    (policy.ingress, policy.egress) = (to_b(), Some(Vec::new()));
+    let only_from_b = isolation(&view);
+    let namespace = Arc::make_mut(&mut view.namespaces["shop"]);
+    namespace.workloads[1].has_host_relay = true;
+    (namespace.policies[0].ingress, namespace.policies[0].egress) = (Some(Vec::new()), to_b());
+    assert_eq!(isolation(&view), only_from_b);
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl Writer<'_> {
             vec![format!("{stack}_default")]
         };
         let targets: Vec<&String> = spec.task.networks.iter().map(|attachment| &attachment.target).collect();
-        if targets == ["host"] {
+        if targets == ["host"] || spec.task.has_host_relay() {
             return None;
         }
         let declared: Object = targets

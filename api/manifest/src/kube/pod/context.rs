@@ -101,6 +101,11 @@ impl<'a> Context<'a> {
         matches!(self.model, Model::Second { has_life_cycle: true, .. })
     }
 
+    /// See [`Model::Second`].
+    pub fn has_host_relay(&self) -> bool {
+        matches!(self.model, Model::Second { has_host_relay: true, .. })
+    }
+
     /// The namespace that the pods see.
     pub fn namespace(&self) -> String {
         if self.has_details() { self.namespace_of(&self.owner.namespace) } else { self.owner.namespace.clone() }

@@ -2,7 +2,7 @@
 
 use skep_proto::model::ContainerSpec;
 use skep_proto::model::kube::details::{ACCOUNT_FOLDER, PodDetails, Variable};
-use skep_proto::model::kube::namespace::api_address;
+use skep_proto::model::kube::namespace::{api_address, dns_address};
 use skep_proto::model::kube::placement::Toleration;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::task::Placement;
@@ -73,11 +73,12 @@ impl Common {
         true
     }
 
-    /// `of_volumes` has the node affinity of each volume that has one. `gid` is the group of the pod's volumes.
+    /// `of_volumes` has the node affinity of each volume that has one. With `has_names` the pod uses the cluster's
+    /// resolver. `gid` is the group of the pod's volumes.
     pub fn complete(
         mut self,
         pod: &mut Pod,
-        (of_volumes, has_search): (&[Vec<Selector>], bool),
+        (of_volumes, has_names): (&[Vec<Selector>], bool),
         gid: Option<u32>,
         context: &Context<'_>,
     ) {
@@ -91,7 +92,7 @@ impl Common {
             self.details.domain = format!("{}.{domain}", self.subdomain);
         }
         pod.subdomain = self.subdomain;
-        let variables = variables(pod.host_network, context);
+        let variables = variables(pod.host_network && !context.has_host_relay(), context);
         for container in &mut pod.containers {
             let PodDetails { variables: mut own, mut folders, non_root, stdin_once, termination, .. } =
                 std::mem::take(of(container));
@@ -114,8 +115,11 @@ impl Common {
             }
             *of(container) =
                 PodDetails { variables: own, folders, non_root, stdin_once, termination, ..self.details.clone() };
-            if has_search && !pod.host_network {
+            if has_names {
                 let dns = container.dns.get_or_insert_default();
+                if pod.host_network {
+                    dns.nameservers.splice(..0, context.objects.known.subnet.and_then(dns_address).map(Into::into));
+                }
                 dns.search.splice(..0, [domain.clone(), "svc.cluster.local".into(), "cluster.local".into()]);
                 if !dns.options.iter().any(|option| option.starts_with("ndots:")) {
                     dns.options.push("ndots:5".into());
@@ -126,8 +130,8 @@ impl Common {
 }
 
 /// What every container gets before its own variables.
-fn variables(host_network: bool, context: &Context<'_>) -> Vec<(&'static str, String)> {
-    let api = context.objects.known.subnet.and_then(api_address).filter(|_| !host_network);
+fn variables(is_cut_off: bool, context: &Context<'_>) -> Vec<(&'static str, String)> {
+    let api = context.objects.known.subnet.and_then(api_address).filter(|_| !is_cut_off);
     let of_api = api.into_iter().flat_map(|address| {
         [
             ("KUBERNETES_SERVICE_HOST", address.to_string()),

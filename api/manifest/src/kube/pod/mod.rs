@@ -45,7 +45,7 @@ pub use skep_proto::model::kube::namespace::NamedPort as ContainerPort;
 pub use volume::check_persistent_volume;
 
 use super::extension;
-use super::known::NEEDS_DETAILS;
+use super::known::{NEEDS_DETAILS, NEEDS_RELAY};
 use super::meta::{self, Meta};
 use super::unread_keys::UnreadKeys;
 use super::uses::Uses;
@@ -222,11 +222,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
-    if let Some((policy, location)) = &dns_policy
-        && !matches!(policy.as_str(), "ClusterFirst" | "ClusterFirstWithHostNet" | "None" | "Default")
-    {
-        problems.add(*location, format!("dnsPolicy is ClusterFirst, Default or None, not {policy:?}"));
-    }
+    let has_names = uses_cluster_resolver(dns_policy, pod.host_network, context, problems);
     let copied = copied_bytes(template, spec);
     for (role, list) in lists {
         for item in items(list, "containers", problems) {
@@ -253,8 +249,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
         problems.add(spec.location, "a pod needs at least one container under containers");
     }
     if let Some(common) = common {
-        let has_search = dns_policy.is_none_or(|(policy, _)| policy.starts_with("ClusterFirst"));
-        common.complete(&mut pod, (&volumes.affinity, has_search), security.fs_group, context);
+        common.complete(&mut pod, (&volumes.affinity, has_names), security.fs_group, context);
     }
     pod.resources = resources::whole(&pod.containers, uses);
     if let (true, [only]) = (is_docker, pod.containers.as_mut_slice()) {
@@ -263,6 +258,26 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
     uses.requests.clear();
     pod.volumes = volumes.declared;
     pod
+}
+
+/// Checks `dnsPolicy`. On the node's network, `ClusterFirst` means the node's resolver (core/v1, `DNSPolicy`).
+fn uses_cluster_resolver(
+    policy: Option<(String, SourceLocation)>,
+    host_network: bool,
+    context: &Context<'_>,
+    problems: &mut Problems,
+) -> bool {
+    let Some((policy, location)) = policy else { return !host_network };
+    match policy.as_str() {
+        "ClusterFirst" => return !host_network,
+        "ClusterFirstWithHostNet" if !host_network || context.has_host_relay() => return true,
+        "ClusterFirstWithHostNet" if context.has_details() => {
+            problems.warn(location, format!("the pods get no names of Services: {NEEDS_RELAY}"));
+        }
+        "ClusterFirstWithHostNet" | "None" | "Default" => {}
+        _ => problems.add(location, format!("dnsPolicy is ClusterFirst, Default or None, not {policy:?}")),
+    }
+    false
 }
 
 /// Removes the extension for pods from a task's only container, if Docker's API can express it.
