@@ -12,6 +12,7 @@ mod enforced;
 mod eviction;
 mod guest;
 mod immutable;
+mod lacking;
 mod node;
 mod object;
 mod operate;

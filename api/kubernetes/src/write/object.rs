@@ -90,6 +90,7 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     complete(world, kind, before.as_ref(), &mut object);
     warnings.extend(pod_security::admit(world, kind, namespace, before.as_ref(), &object)?);
     warnings.extend(admission::admit(world, kind, namespace, before.as_ref(), &object)?);
+    warnings.extend(super::lacking::warnings(kind, before.as_ref(), &object));
     if before.as_ref() == Some(&object) {
         return Ok(Decision::new([], live.unwrap_or_default(), warnings));
     }
