@@ -13,6 +13,7 @@ mod health;
 mod in_place;
 mod left_behind;
 mod limits;
+mod members;
 mod nodes;
 mod outage;
 mod ownership;

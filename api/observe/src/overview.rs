@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use skep_backend::control::ManagerStatus;
 use skep_backend::exposure::Exposure;
-use skep_backend::state::{ClusterState, TaskCounts};
+use skep_backend::state::{ClusterState, HeldMember, TaskCounts};
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::backup::{BackupTarget, Place, StateBackups, restored_path};
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
@@ -167,6 +167,7 @@ pub struct ServiceOverview {
     pub tasks: Arc<Tasks>,
     pub slots: Arc<[Slot]>,
     pub condition: Condition,
+    pub held: Vec<HeldMember>,
 }
 
 impl NodeOverview {
@@ -413,7 +414,8 @@ fn read_services(
             Some(known) => known.slots.clone(),
             None => slots::of_service(&tasks, positions, counts.desired > 0, (state.now(), state.ahead())).into(),
         };
-        ServiceOverview { counts, tasks, condition: condition(&service, counts, &slots), slots, service }
+        let held = state.held_members(service.id);
+        ServiceOverview { counts, tasks, held, condition: condition(&service, counts, &slots), slots, service }
     };
     state.services().into_iter().map(read).collect()
 }

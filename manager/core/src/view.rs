@@ -6,7 +6,9 @@ use std::time::Duration;
 use skep_cluster::admission::{Review, Trial};
 use skep_cluster::release::{ReadReplaced, ReleaseStatus, StoredRelease};
 use skep_cluster::stacks::Action;
-use skep_cluster::state::{ClusterState, DocumentChange, GroupFit, ServiceGroup, TaskCounts, TasksRevision};
+use skep_cluster::state::{
+    ClusterState, DocumentChange, GroupFit, HeldMember, ServiceGroup, TaskCounts, TasksRevision,
+};
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
@@ -71,6 +73,10 @@ impl ClusterState for View {
 
     fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit> {
         crate::placement::groups::fit(&self.0, groups)
+    }
+
+    fn held_members(&self, service: ServiceId) -> Vec<HeldMember> {
+        crate::placement::holder::held(&self.0, service)
     }
 
     fn trial(&self) -> Box<dyn Trial> {

@@ -324,6 +324,10 @@ impl ControlPlane for Control {
         self.stop_task(id).await
     }
 
+    async fn abandon_task(&self, id: TaskId) -> Result<(), ControlError> {
+        self.change_latest_together(|state| Ok(skep_core::orchestrator::members::abandon(state, id))).await
+    }
+
     async fn networks(&self, filter: &ObjectFilter) -> Result<Vec<Arc<Network>>, ControlError> {
         self.networks(filter).await
     }

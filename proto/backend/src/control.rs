@@ -249,6 +249,10 @@ pub trait ControlPlane: Documents {
     async fn stop_task(&self, _id: TaskId) -> Result<(), ControlError> {
         Err(ControlError::Unsupported("stopping a task".into()))
     }
+    /// Ends a member's task on a node that is not ready, on the caller's word that it no longer runs.
+    async fn abandon_task(&self, _id: TaskId) -> Result<(), ControlError> {
+        Err(ControlError::Unsupported("abandoning a task".into()))
+    }
 
     /// Ordered by id.
     async fn networks(&self, filter: &ObjectFilter) -> Result<Vec<Arc<Network>>, ControlError>;

@@ -40,6 +40,8 @@ pub trait ClusterState: Send + Sync + 'static {
     fn nodes_for(&self, service: &Service) -> u64;
     /// A node for each group, as the scheduler sees it.
     fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit>;
+    /// The members of a StatefulSet that wait for nothing but a lost node.
+    fn held_members(&self, service: ServiceId) -> Vec<HeldMember>;
     /// A copy on which steps can be tried.
     fn trial(&self) -> Box<dyn Trial>;
     /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
@@ -131,6 +133,14 @@ impl DocumentChange {
     pub fn document(&self) -> Option<&Arc<Document>> {
         self.after.as_ref().or(self.before.as_ref())
     }
+}
+
+/// A member that is not replaced, because its last task may still run.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldMember {
+    pub slot: u32,
+    /// The lost node of that task.
+    pub node: NodeId,
 }
 
 /// Services that have to run on one node, with the specs that they are about to get.

@@ -95,6 +95,8 @@ pub enum Feature {
     MeasuredLoss,
     /// A failover restarts its stack, and judges a copy by its data and by the time in which the owner could write.
     Reboots,
+    /// A member of a StatefulSet has one holder, and members keep their distance.
+    Members,
     /// Tasks stay when only the order of their mounts changes.
     MountOrder,
 }
@@ -136,6 +138,7 @@ impl Feature {
             | Self::Transactions
             | Self::Phases
             | Self::JudgedAnswers
+            | Self::Members
             | Self::MeasuredLoss
             | Self::Reboots
             | Self::MountOrder => 17,

@@ -1,11 +1,12 @@
 //! Deletions and evictions by clients. A stored object takes the path of [`Deletion`]; a workload's pod is replaced.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 use skep_backend::stacks::Step;
 use skep_proto::model::role::Role;
-use skep_proto::model::{Document, TaskState};
+use skep_proto::model::{Document, NodeState, Task, TaskState};
 
 use super::claim;
 use super::object::to_document;
@@ -72,7 +73,9 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
         return Err(Refusal::conflict(kind, name));
     }
     let mut warnings = Vec::new();
-    if kind.kind == "Pod" && grace_seconds.is_some_and(|seconds| seconds > 0 || (seconds == 0 && document.is_none())) {
+    let is_forced = kind.kind == "Pod" && document.is_none() && *grace_seconds == Some(0);
+    let abandoned = if is_forced { abandon_member(world, target) } else { Vec::new() };
+    if (is_forced && abandoned.is_empty()) || (kind.kind == "Pod" && grace_seconds.is_some_and(|seconds| seconds > 0)) {
         warnings
             .push("gracePeriodSeconds has no effect: a pod stops within its terminationGracePeriodSeconds".to_owned());
     }
@@ -87,7 +90,9 @@ fn decide(world: &World, target: &Target, options: &DeleteOptions) -> Result<Dec
         warnings.extend(claim::left_unprotected(world, &live));
     }
     let write = match (kind.kind, &document) {
-        ("Pod", None) => return Ok(Decision::new(stop_pod(world, target)?, live, warnings)),
+        ("Pod", None) => {
+            return Ok(Decision::new(abandoned.into_iter().chain(stop_pod(world, target)?), live, warnings));
+        }
         ("Namespace", _) if is_permanent(name) => {
             let text = format!("namespaces \"{name}\" is forbidden: this namespace may not be deleted");
             return Err(Refusal::forbidden(text));
@@ -254,6 +259,21 @@ fn charge_budgets(world: &World, namespace: &str, pod: &Value) -> Result<Vec<Wri
 
 fn for_admins() -> Refusal {
     Refusal::forbidden("operators stop single pods of a workload, which are replaced; the rest needs the role admin")
+}
+
+/// A forced deletion frees the name of a StatefulSet's member without waiting for the nodes that do not answer.
+fn abandon_member(world: &World, target: &Target) -> Vec<Write> {
+    let pod = world.pod_task(target.namespace(), target.name()).map(|pod| pod.task);
+    let Some(pod) = pod.filter(|task| Origin::of_task(task).kind == "StatefulSet") else { return Vec::new() };
+    let removed = world.0.services_being_removed().into_iter();
+    let removed = removed.filter(|service| service.spec.annotations.name == pod.service_name).map(|service| service.id);
+    let services = BTreeSet::from_iter(removed.chain(pod.service));
+    let is_unseen = |task: &Task| {
+        let node = task.node.and_then(|node| world.0.node(node));
+        !task.status.state.is_terminal() && node.is_some_and(|node| node.state != NodeState::Ready)
+    };
+    let tasks = services.into_iter().flat_map(|service| world.0.tasks_in_slot(service, pod.slot, None));
+    tasks.filter(is_unseen).map(|task| Write::AbandonTask(task.id)).collect()
 }
 
 /// `None` for a pod that only its finalizers hold.

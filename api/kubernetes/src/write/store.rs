@@ -43,6 +43,7 @@ pub enum Write {
     UpdateService(ServiceId, Version, Box<ServiceSpec>),
     RemoveService(ServiceId),
     StopTask(TaskId),
+    AbandonTask(TaskId),
     UpdateNode(NodeId, Version, NodeSpec),
     RemoveNode(NodeId),
 }
@@ -234,6 +235,7 @@ impl Sink for Managers {
                 self.await_successor(id).await;
                 Ok(())
             }
+            Write::AbandonTask(id) => control.abandon_task(id).await,
             Write::UpdateNode(id, at, spec) => control.update_node(id, at, spec).await,
             Write::RemoveNode(id) => control.remove_node(&id.to_string(), false).await,
         }

@@ -166,7 +166,7 @@ fn down(overview: &Overview, node: &NodeOverview, has_rejoined: bool) -> Finding
 }
 
 /// The command that removes a node. A manager must be demoted first, also with `--force`.
-fn removal(node: &NodeOverview, reference: &str) -> String {
+pub fn removal(node: &NodeOverview, reference: &str) -> String {
     let reference = quote(reference);
     let demote = if node.is_manager() { format!("skep node demote {reference} && ") } else { String::new() };
     format!("{demote}skep node rm --force {reference}")

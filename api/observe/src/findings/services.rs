@@ -13,7 +13,7 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, about_service, dependencies, in_place, outage, placement, restarts, routes, volumes, workloads};
+use super::{Outputs, about_service, dependencies, in_place, members, outage, placement, restarts, routes, volumes, workloads};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 
@@ -32,6 +32,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         outage.advice.clone_from(&restarting.advice);
     }
     let candidates = [
+        members::held(overview, service),
         unplaced(overview, service),
         in_place::still_starting(service, outputs),
         in_place::find(overview, service, outputs).or_else(|| failing(overview, service, outputs)),

@@ -1,12 +1,28 @@
 //! Services whose slots are identities, as those of a StatefulSet: they always have the slots from 1 to their number of
 //! replicas.
+//!
+//! A member's task on a lost node is marked as orphaned, and so can be replaced, only in these cases:
+//!
+//! | case | why no second pod runs |
+//! |---|---|
+//! | its volume has failed over, or was restored on another node | its lease has run out, or an operator has said that the node is off |
+//! | the node has the taint `out-of-service`, or was removed | an operator has said so |
+//! | its pod was deleted by force ([`abandon`]) | the same |
+//! | it was only prepared | its node was never asked to start it |
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 
 use skep_proto::model::kube::order::Members;
+use skep_proto::model::kube::placement::{OUT_OF_SERVICE, taints};
+use skep_proto::model::{Node, NodeState, TaskId, TaskState, Timestamp};
 
 use super::slot::{Slot, Verdict};
-use super::{Input, MustMove, must_move, paced};
+use super::{Input, MustMove, desire, must_move, paced};
+use crate::placement::{holder, mounts};
+use crate::store::{Change, Group, Reference, State, TaskRow};
 
 /// The slots that are not empty.
 type Judged<'a> = BTreeMap<u32, (Verdict, Slot<'a>)>;
@@ -41,4 +57,50 @@ pub(super) fn missing(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
 
 fn is_ready(input: &Input<'_>, (verdict, _): &(Verdict, Slot<'_>)) -> bool {
     matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running && paced::is_available(input, occupant.newest))
+}
+
+/// Orphans the tasks on lost nodes that no longer hold their members.
+pub(super) fn release(input: &Input<'_>, now: Timestamp) -> Vec<Group> {
+    let state = input.state;
+    if !holder::has_members(state, input.service) {
+        return Vec::new();
+    }
+    let is_released = |row: &TaskRow| {
+        row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| {
+            row.desired == TaskState::Ready
+                || taints(node).any(|taint| taint.key == OUT_OF_SERVICE)
+                || has_lost_volume(state, row, node)
+                || was_replaced(input, row)
+        })
+    };
+    let lost = input.rows().filter(|(_, row)| row.occupies_node() && holder::is_lost(state, row));
+    lost.filter(|(_, row)| is_released(row)).map(|(handle, row)| orphan(handle, row, now)).collect()
+}
+
+/// Orphans a member's task for a client; `None` if it has ended, or if its node can report that.
+pub fn abandon(state: &State, id: TaskId) -> Option<Group> {
+    let task = state.reference(id)?;
+    let row = state.row(task).filter(|row| row.occupies_node() && holder::is_member(state, row))?;
+    let node = state.nodes().lookup(row.node?)?;
+    (node.state != NodeState::Ready).then(|| orphan(task.handle(), row, state.now()))
+}
+
+/// A handover leaves a leftover on the former owner. `skep volume use` leaves none, and says nothing about that node.
+fn has_lost_volume(state: &State, row: &TaskRow, node: &Node) -> bool {
+    mounts::of_task(state, row).iter().any(|volume| {
+        let records = state.volumes_named(&volume.name);
+        records.iter().all(|record| record.owner != node.id)
+            && records.iter().flat_map(|record| &record.leftovers).any(|left| left.node == node.id)
+    })
+}
+
+/// Releases up to 0.5.0 replaced any lost task. Such a task must not hold up the restarts of its successor.
+fn was_replaced(input: &Input<'_>, row: &TaskRow) -> bool {
+    let mut slot = input.state.rows_in_slot(input.reference, row.slot).map(|(_, other)| other);
+    slot.any(|other| other.created_index > row.created_index && other.is_running() && !other.is_step())
+}
+
+fn orphan(handle: u32, row: &TaskRow, now: Timestamp) -> Group {
+    let end = Change::Status { task: row.reference(handle), state: TaskState::Orphaned, at_ms: now.0, exit: None };
+    Vec::from_iter(desire(handle, row, TaskState::Shutdown).into_iter().chain([end])).into()
 }

@@ -11,7 +11,7 @@ mod global;
 pub mod in_place;
 pub mod irreplaceable;
 pub mod job;
-mod members;
+pub mod members;
 mod paced;
 pub mod phases;
 pub mod rebalance;
@@ -40,7 +40,7 @@ pub(crate) use update_failure::holds_data;
 
 use crate::placement::eviction::{MustMove, must_move};
 use crate::placement::filter::takes_tasks;
-use crate::placement::{budget, mounts};
+use crate::placement::{budget, holder, mounts};
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, TaskRow, Touched};
 
@@ -75,8 +75,8 @@ impl Planner for Orchestrator {
             let rebooting = state.services().iter().filter(|(_, one)| reboot::concerns(record, one, state.now()));
             keys.extend(rebooting.map(|(reference, _)| reference.handle()));
         }
-        let users =
-            records.flat_map(|record| state.nodes().reference(record.owner)).flat_map(|n| state.rows_on_node(n));
+        let nodes = records.flat_map(|record| record.leftovers.iter().map(|left| left.node).chain([record.owner]));
+        let users = nodes.flat_map(|node| state.nodes().reference(node)).flat_map(|node| state.rows_on_node(node));
         keys.extend(users.filter_map(|(_, row)| Some(row.service?.handle())));
         keys
     }
@@ -140,6 +140,10 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
     let Some((service, reference)) = found else { return Plan::default() };
     let mut input = Input::new(state, reference, service);
+    let groups = members::release(&input, env.now);
+    if !groups.is_empty() {
+        return Plan { groups, recheck_at: None };
+    }
     if service.pending_delete {
         return remove_all(&input);
     }
@@ -312,11 +316,12 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume or have one address.
+    /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume, have one address, or be one member.
     /// Services in the network namespace of the old task move only when that has ended, and may be the ones that listen.
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
         // A task that still waits for a node would start together with its replacement.
         let stops_first = wanted == UpdateOrder::StopFirst
+            || holder::has_members(self.state, self.service)
             || slot.tasks().any(|(_, row)| !row.is_dead() && self.conflicts(row))
             || update_failure::in_network_of(self.state, self.service).next().is_some();
         if stops_first { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst }

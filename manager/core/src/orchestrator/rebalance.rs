@@ -53,6 +53,10 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], env: &mut Env<
 /// The slot whose task should move to the node where the scheduler would put another task.
 fn next(input: &Input<'_>, slots: &[OccupiedSlot<'_>], now: Timestamp) -> Option<u32> {
     let state = input.state;
+    // A move starts first, and a member never runs twice.
+    if placement::holder::has_members(state, input.service) {
+        return None;
+    }
     let to = placement::preferred_node(state, input.reference, input.service.spec_version, now)?;
     // A move must make these counts more even: tasks in the domain of each preference, then on the node.
     let preferences = &input.service.spec.task.placement.preferences;

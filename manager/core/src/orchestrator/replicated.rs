@@ -13,7 +13,7 @@ use super::restart::Decision;
 use super::slot::{self, Slot, Verdict};
 use super::update::{self, OccupiedSlot};
 use super::{Creation, Input, MustMove, Start, desire, in_place, members, must_move, paced, rebalance, remove};
-use crate::placement::{budget, mounts};
+use crate::placement::{budget, holder, mounts};
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, TaskRow};
 
@@ -29,7 +29,9 @@ pub(super) fn plan(input: &Input<'_>, replicas: u64, env: &mut Env<'_>) -> Plan 
     // A member never runs twice.
     let mut still_running = BTreeSet::new();
     for (number, slot) in Slot::all(input.state, input.reference) {
-        let may_run = |row: &TaskRow| !row.is_dead() && must_move(input.state, row) != Some(MustMove::Lost);
+        let may_run = |row: &TaskRow| {
+            !row.is_dead() && (holder::is_member(input.state, row) || !holder::is_lost(input.state, row))
+        };
         if members.is_some() && slot.tasks().any(|(_, row)| may_run(row)) {
             still_running.insert(number);
         }

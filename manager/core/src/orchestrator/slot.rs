@@ -7,6 +7,7 @@ use skep_proto::model::{Service, TaskState, Timestamp};
 use super::restart::{self, Decision};
 use super::{MustMove, desire, in_place, must_move};
 use crate::placement::budget::Kept;
+use crate::placement::holder;
 use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
 /// Attempts for a failed task of a scheduled run whose policy sets no limit: Kubernetes' number (batch/v1, `JobSpec`,
@@ -151,14 +152,15 @@ impl<'a> Slot<'a> {
         let (mut starts, mut next) = (Vec::new(), None);
         for (handle, row) in self.tasks().filter(|(_, row)| row.desired == TaskState::Ready && row.is_live()) {
             let start_ms = state.extra(handle).map_or(0, |e| e.start_ms);
-            // Whether a task on a lost node has stopped is unknown, so it is not waited for.
+            let is_member = holder::is_member(state, row);
+            // Whether a task on a lost node has stopped is unknown, so only a member waits for it.
             let others_stopped = self
                 .tasks()
-                .all(|(other, r)| other == handle || r.is_dead() || must_move(state, r) == Some(MustMove::Lost));
+                .all(|(other, r)| other == handle || r.is_dead() || (!is_member && holder::is_lost(state, r)));
             if start_ms > now.0 {
                 let at = Timestamp(start_ms);
                 next = Some(next.map_or(at, |n: Timestamp| n.min(at)));
-            } else if start_ms > 0 || others_stopped {
+            } else if (start_ms > 0 && !is_member) || others_stopped {
                 starts.extend(desire(handle, row, TaskState::Running));
             }
         }

@@ -7,6 +7,7 @@
 //! | Which nodes have room for a task now, and which is best? | `columns`, `affinity`, `service_tasks`, [`rank`] |
 //! | Where is the data of a task? | [`location`], [`mounts`] |
 //! | Does a removed service still write to it? | `writers` |
+//! | May an earlier task of its member still run? | `holder` |
 //! | Which node would take tasks that do not wait for one yet? | [`targets`], [`preferred_node`] |
 //! | Which node has room for services that share storage? | [`groups`] |
 //! | Must a task leave its node, and may it? | [`eviction`], `budget` |
@@ -17,6 +18,7 @@ pub(crate) mod columns;
 pub mod eviction;
 pub mod filter;
 pub mod groups;
+pub(crate) mod holder;
 pub mod location;
 pub mod mounts;
 pub mod rank;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use skep_proto::model::{Network, Node, NodeState, TaskState};
 
+use crate::placement::holder;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Change, Group, Kind, Matching, Reference, ServiceRef, State, TaskRow, Touched};
 
@@ -116,7 +117,7 @@ fn is_away(state: NodeState) -> bool {
     matches!(state, NodeState::Down | NodeState::Disconnected)
 }
 
-/// Marks the tasks of nodes that have been away too long as orphaned.
+/// Marks the tasks of nodes that have been away too long as orphaned. No time proves that a member has ended.
 fn orphans(state: &State, away: &Matching<Node>, env: &Env<'_>, plan: &mut Plan) {
     for (reference, node) in away.values().filter_map(|node| Some((state.nodes().reference(node.id)?, node))) {
         let at = node.meta.updated_at.after(ORPHAN_AFTER);
@@ -124,7 +125,9 @@ fn orphans(state: &State, away: &Matching<Node>, env: &Env<'_>, plan: &mut Plan)
             plan.recheck(at);
             continue;
         }
-        for (handle, row) in state.rows_on_node(reference).filter(|(_, row)| !row.is_dead()) {
+        for (handle, row) in
+            state.rows_on_node(reference).filter(|(_, row)| !row.is_dead() && !holder::is_member(state, row))
+        {
             plan.groups.push(Group::of(Change::Status {
                 task: row.reference(handle),
                 state: TaskState::Orphaned,

@@ -19,6 +19,7 @@ use window::{Room, Window};
 use crate::placement::affinity::{Candidate, Neighbours};
 use crate::placement::columns::{Bits, Columns, Refused};
 use crate::placement::filter::Filter;
+use crate::placement::holder::{self, Holders};
 use crate::placement::location::{self, Location, Locator, Query};
 use crate::placement::rank::{Domain, Key};
 use crate::placement::service_tasks::{ROUND, ServiceTasks};
@@ -181,6 +182,9 @@ impl Round<'_> {
             }
             self.place_bound(handle, row, spec, query);
         }
+        if let Some(holders) = Holders::of(state, record) {
+            unbound.retain(|(handle, row)| !self.awaits_holder(&holders, *handle, row, query));
+        }
         if unbound.is_empty() {
             return;
         }
@@ -215,6 +219,22 @@ impl Round<'_> {
         unbound[placed..].iter().for_each(|(handle, row)| self.explain_task(*handle, row, None));
         let reason = (placed < unbound.len()).then(|| refused.explain(&spec.task));
         self.plan.groups.extend(state.explain_spec(service, version, reason.as_ref()).map(Group::of));
+    }
+
+    /// Whether a member's task waits for the end of another one, which triggers another plan.
+    fn awaits_holder(&mut self, holders: &Holders<'_>, handle: u32, row: &TaskRow, query: Query<'_>) -> bool {
+        let Some(holder) = holders.awaited_by(row) else { return false };
+        let reason = holder::explain(self.state, holder);
+        // The task gets no node for lack of its volume, and that explanation says more.
+        let lacks_volume = match self.volumes.locate(Query { slot: row.slot, ..query }) {
+            Location::Nowhere(_) => true,
+            Location::Required { nodes, .. } => reason.is_some() && nodes.iter().all(|node| Some(*node) == holder.node),
+            Location::Anywhere | Location::Preferred(_) => false,
+        };
+        if !lacks_volume {
+            self.explain_task(handle, row, reason);
+        }
+        !lacks_volume
     }
 
     /// Assigns the tasks to the fitting nodes, the best node first. Returns the number of placed tasks.

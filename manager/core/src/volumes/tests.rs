@@ -47,7 +47,7 @@ impl World {
         id
     }
 
-    fn report(&mut self, id: ServiceId) {
+    pub(super) fn report(&mut self, id: ServiceId) {
         for task in self.running(id) {
             let state = self.view();
             for volume in mounts::of_task(&state, state.row(state.reference(task.id).unwrap()).unwrap()) {
@@ -90,7 +90,7 @@ impl World {
         self.pass(MINUTE);
     }
 
-    fn choose(&mut self, node: &str, empty: bool, instead_of: &str) -> Result<(), ChoiceError> {
+    pub(super) fn choose(&mut self, node: &str, empty: bool, instead_of: &str) -> Result<(), ChoiceError> {
         let (state, choice) = (self.view(), VolumeChoice { node: node.into(), empty, instead_of: instead_of.into() });
         let node = state.nodes().get(self.named(node)).unwrap();
         let changes = choice::choose(&state, "data", node, &choice, &mut rand::rng())?;

@@ -6,6 +6,7 @@ use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, Workload};
+use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::pod::PodContainer;
 use skep_proto::model::secret::SecretData;
@@ -51,6 +52,17 @@ impl World {
             namespace.clone_into(&mut details(spec).namespace);
             change(spec);
         })
+    }
+
+    /// The same for a StatefulSet whose members start together.
+    pub fn add_members(&mut self, path: &str, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
+        let id = self.add_workload(path, replicas, |spec| {
+            spec.order = Some(Order { members: Some(Members::Parallel), ..Order::default() });
+            change(spec);
+        });
+        let (namespace, _) = path.split_once('/').unwrap();
+        self.change_namespace(namespace, |found| found.workloads.last_mut().unwrap().has_members = true);
+        id
     }
 
     pub fn change_namespace(&mut self, name: &str, change: impl FnOnce(&mut Namespace)) {

@@ -101,6 +101,8 @@ codes! {
         ServiceVolumeUnavailable(Service): "failed",
         /// A task waits for a failover or a restore.
         ServiceVolumeRecovering(Service): "warning",
+        /// A member of a StatefulSet is not replaced, because it may still run on a node that is down.
+        MemberAwaitsNode(Service): "failed",
         /// A task keeps running on a drained node, because no other node can take it.
         ServiceBlocksDrain(Service): "warning",
         /// An image cannot be pulled.

@@ -12,6 +12,8 @@ use crate::platform::go_architecture;
 pub const TAINT_PREFIX: &str = "io.skep.taint.";
 pub const NO_SCHEDULE: &str = "NoSchedule";
 pub const NO_EXECUTE: &str = "NoExecute";
+/// The key of the taint by which an operator says that a node is off (Kubernetes, "Non-graceful node shutdown handling").
+pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Taint<'a> {

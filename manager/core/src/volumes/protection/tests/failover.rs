@@ -160,3 +160,25 @@ fn a_second_failover_keeps_the_loss_of_the_first() {
     world.recover(RecoveryRequest { acknowledge: true, ..RecoveryRequest::default() }).unwrap();
     assert_eq!(world.record().failovers, []);
 }
+
+#[test]
+fn a_failover_ends_the_last_task_of_a_member_and_another_copy_does_not() {
+    for is_failover in [true, false] {
+        let mut world = world();
+        let id = world.add_members("shop/db", 1, labelled("data", if is_failover { AUTO } else { "" }));
+        world.settle();
+        world.create_volume(world.named("n1"), "data");
+        world.settle();
+        let first = world.running(id)[0].id;
+        world.set_state("n1", NodeState::Down);
+        assert!(world.waits(id).starts_with("the volume data is "), "{}", world.waits(id));
+        if is_failover {
+            complete(&mut world, "n2");
+        } else {
+            world.choose("n2", true, "").unwrap();
+            assert!(world.waits(id).starts_with("this member may still run on node n1"), "{}", world.waits(id));
+        }
+        let (home, state) = if is_failover { ("n2", TaskState::Orphaned) } else { ("n1", TaskState::Running) };
+        assert_eq!((world.homes(id), world.view().task(first).unwrap().status.state), (vec![home.to_owned()], state));
+    }
+}

@@ -1,0 +1,94 @@
+//! A member of a StatefulSet has one holder: its next task starts only when the last one has ended (Kubernetes, "Force
+//! Delete StatefulSet Pods").
+//!
+//! A lost node reports no end. Its task holds the member until the node returns, or until the managers mark the task
+//! as orphaned. `orchestrator/members.rs` says when they do.
+
+use skep_cluster::state::HeldMember;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::order::Order;
+use skep_proto::model::status::Reason;
+use skep_proto::model::{Service, ServiceId, TaskState};
+
+use super::eviction::{MustMove, must_move};
+use super::mounts;
+use crate::store::{ServiceRef, State, TaskRow};
+
+/// Whether the rule applies to the service.
+pub(crate) fn has_members(state: &State, service: &Service) -> bool {
+    Order::of(&service.spec).members.is_some() && state.supports(Feature::Members)
+}
+
+/// Whether the rule applies to the task.
+pub(crate) fn is_member(state: &State, row: &TaskRow) -> bool {
+    !row.is_step()
+        && row.service.and_then(|own| state.services().lookup(own)).is_some_and(|own| has_members(state, own))
+}
+
+pub(crate) fn is_lost(state: &State, row: &TaskRow) -> bool {
+    must_move(state, row) == Some(MustMove::Lost)
+}
+
+/// The tasks of one StatefulSet, and of removed ones of its name, whose members have the same names.
+pub(crate) struct Holders<'a> {
+    state: &'a State,
+    services: Vec<ServiceRef>,
+}
+
+impl<'a> Holders<'a> {
+    /// `None` for a service without members.
+    pub(crate) fn of(state: &'a State, service: &Service) -> Option<Self> {
+        let is_same = |other: &Service| other.spec.annotations.name == service.spec.annotations.name;
+        let all = state.services().iter().filter(|(_, other)| is_same(other) && has_members(state, other));
+        has_members(state, service).then(|| Self { state, services: all.map(|(reference, _)| reference).collect() })
+    }
+
+    /// The task whose end `next` needs before it gets a node.
+    ///
+    /// A task that is only prepared may be placed beside its predecessor, unless that is lost: the predecessor would
+    /// then be stopped for a task that cannot start.
+    pub(crate) fn awaited_by(&self, next: &TaskRow) -> Option<&'a TaskRow> {
+        self.others(next).find(|other| {
+            is_lost(self.state, other)
+                || other.service != next.service
+                || (!other.is_live() && next.desired == TaskState::Running)
+        })
+    }
+
+    fn others(&self, next: &TaskRow) -> impl Iterator<Item = &'a TaskRow> {
+        let state = self.state;
+        let rows = self.services.iter().flat_map(move |service| state.rows_in_slot(*service, next.slot));
+        rows.map(|(_, row)| row)
+            .filter(|row| row.id != next.id && row.occupies_node() && !row.is_step() && !next.is_step())
+    }
+}
+
+/// Why a task waits for `holder`; `None` if that is being stopped, which ends by itself.
+pub(crate) fn explain(state: &State, holder: &TaskRow) -> Option<Reason> {
+    let node = &state.nodes().lookup(holder.node?).filter(|_| is_lost(state, holder))?.description.hostname;
+    Some(Reason::other(format!(
+        "this member may still run on node {node}, which is down: `skep doctor` says what to do"
+    )))
+}
+
+/// Whether the task's node has one of its volumes. Its successor then waits for that volume first.
+pub(crate) fn has_data(state: &State, holder: &TaskRow) -> bool {
+    let Some(node) = holder.node.and_then(|node| state.nodes().lookup(node)) else { return false };
+    mounts::of_task(state, holder).iter().any(|volume| state.volume_on(&volume.name, node.id).is_some())
+}
+
+/// See [`skep_cluster::state::ClusterState::held_members`].
+pub fn held(state: &State, id: ServiceId) -> Vec<HeldMember> {
+    let holders = state.services().get(id).and_then(|service| Holders::of(state, service));
+    let Some((holders, service)) = holders.zip(state.services().reference(id)) else { return Vec::new() };
+    let waiting = state.rows_of_service(service).map(|(_, row)| row);
+    let waiting = waiting.filter(|row| row.is_live() && (row.node.is_none() || row.desired == TaskState::Ready));
+    let held = waiting.filter_map(|next| {
+        let holder = holders.others(next).find(|other| is_lost(state, other) && !has_data(state, other))?;
+        Some(HeldMember { slot: next.slot, node: state.nodes().lookup(holder.node?)?.id })
+    });
+    let mut held = Vec::from_iter(held);
+    held.sort_by_key(|member| member.slot);
+    held.dedup();
+    held
+}
