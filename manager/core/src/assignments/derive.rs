@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::compose::ComposeService;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::order::Order;
 use skep_proto::model::pre_deploy;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::service::{EndpointMode, EndpointSpec, PublishMode};
@@ -191,6 +192,10 @@ pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
     let service = task.service.filter(|_| !pre_deploy::is_step(task.spec_version));
     let Some(service) = service.and_then(|id| view.service(id)) else { return Vec::new() };
+    // The name of a member is its holder's, and a prepared task is not that yet.
+    if task.desired == TaskState::Ready && Order::of(&service.spec).members.is_some() {
+        return Vec::new();
+    }
     let of_compose = ComposeService::of(&service.spec).and_then(|own| own.numbered_name(task.slot));
     // Most services have none, and this runs for each task: ids are read only where one is.
     let with_template = service.spec.task.networks.iter().filter(|spec| spec.aliases.iter().any(|a| is_template(a)));

@@ -1,6 +1,7 @@
 //! The backends of a Service: the pods that it selects, or the addresses that a client has written. Its address, its
 //! names, its published ports and its routes all read this one list.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -72,6 +73,8 @@ pub struct Pod {
     pub address: Option<IpAddr>,
     mesh: Option<IpAddr>,
     serving: bool,
+    /// Another task holds the name of its member.
+    is_displaced: bool,
 }
 
 pub struct Backend<'a> {
@@ -108,7 +111,11 @@ impl Resolved {
         let mut pods = BTreeMap::new();
         for (position, workload) in spec.workloads.iter().enumerate() {
             let tasks = tasks_of(&workload.service).into_iter();
-            pods.extend(tasks.map(|task| (task.task, Pod::new(task, (position, workload), network))));
+            let mut own = Vec::from_iter(tasks.map(|task| Pod::new(task, (position, workload), network)));
+            if workload.has_members {
+                mark_displaced(&mut own);
+            }
+            pods.extend(own.into_iter().map(|pod| (pod.task, pod)));
         }
         Self { spec: Arc::clone(spec), pods }
     }
@@ -138,9 +145,10 @@ impl Resolved {
         self.pods.values().filter(|pod| selector.matches(self.labels(pod)))
     }
 
-    /// The pods that a Service selects, ready or not.
+    /// The pods that a Service selects, ready or not; of each member, only its holder.
     pub fn selected<'a>(&'a self, service: &'a KubeService) -> impl Iterator<Item = &'a Pod> {
-        (!service.selector.is_empty()).then(|| self.select(&service.selector)).into_iter().flatten()
+        let all = (!service.selector.is_empty()).then(|| self.select(&service.selector));
+        all.into_iter().flatten().filter(|pod| !pod.is_displaced)
     }
 
     /// Those that get new connections.
@@ -193,6 +201,15 @@ impl Resolved {
     }
 }
 
+/// An update prepares the next task of a member while the present one runs. The holder is the task that serves, and
+/// otherwise the one with the earlier spec.
+fn mark_displaced(pods: &mut [Pod]) {
+    pods.sort_by_cached_key(|pod| (pod.hostname.clone(), Reverse(pod.serving), pod.template.1, pod.task));
+    for member in pods.chunk_by_mut(|one, other| one.hostname == other.hostname) {
+        member[1..].iter_mut().for_each(|pod| pod.is_displaced = true);
+    }
+}
+
 /// An address translates each port in one way. Of the backends with the most ports, this is the largest group with
 /// equal numbers.
 pub fn with_same_ports(all: Vec<Backend<'_>>) -> Vec<Backend<'_>> {
@@ -219,6 +236,7 @@ impl Pod {
             address: shared.map(|own| own.address.addr()),
             mesh: task.mesh,
             serving: task.serving,
+            is_displaced: false,
         };
         if workload.has_members
             && let Some(ordinal) = task.slot().and_then(|slot| slot.checked_sub(1))

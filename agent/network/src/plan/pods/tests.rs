@@ -98,6 +98,27 @@ fn a_service_that_selects_a_pod_of_an_earlier_release_leaves_its_name_to_the_zon
 }
 
 #[test]
+fn the_name_of_a_member_has_the_address_of_its_holder_alone() {
+    // Whether the tasks 2 and 4 serve, and the holder. Task 2 has the later spec.
+    for (serving, holder) in [([false, true], 4), ([false, false], 4), ([true, false], 2)] {
+        let mut view = view(&[(2, serving[0]), (4, serving[1])], "a");
+        let namespace = Arc::make_mut(&mut view.namespaces["shop"]);
+        let workload = &mut namespace.workloads[0];
+        (workload.has_members, workload.hostname, workload.subdomain) = (true, "a".into(), "all".into());
+        namespace.services[1].publishes_unready = true;
+        for (task, spec_version) in [(2, 9), (4, 5)] {
+            let endpoint = &mut view.endpoints[&TaskId(task)];
+            (endpoint.name, endpoint.spec_version) = ("shop_a.1.id".into(), spec_version);
+        }
+        let names = Pods::of(&view, &Backends::of(&view)).names_in("shop");
+        for name in ["a-0.all.shop", "all.shop"] {
+            let addresses = BTreeSet::from_iter(names.iter().filter(|(own, _)| own == name).map(|(_, at)| *at));
+            assert_eq!(addresses, [Some(IpAddr::from([10, 42, 1, holder]))].into(), "{name} {serving:?}");
+        }
+    }
+}
+
+#[test]
 fn the_resolver_has_a_name_until_a_stored_service_takes_it() {
     let mut view = view(&[], "a");
     let mut index = ZoneIndex::of(sources(&view));
