@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use skep_backend::control::ManagerStatus;
 use skep_backend::exposure::Exposure;
-use skep_backend::state::{ClusterState, HeldMember, TaskCounts};
+use skep_backend::state::{ClusterState, CrowdedMember, HeldMember, TaskCounts};
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::backup::{BackupTarget, Place, StateBackups, restored_path};
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
@@ -112,6 +112,7 @@ pub struct Overview {
     pub networks: Vec<Arc<Network>>,
     /// The records of the current copies, by name.
     pub volumes: Vec<Arc<ClusterVolume>>,
+    pub crowded: Vec<CrowdedMember>,
     /// By the name of the stack.
     pub exposures: Vec<Exposure>,
     /// The stacks whose last restore has failed, each with the time and the error.
@@ -338,6 +339,7 @@ impl Overview {
             services,
             networks,
             volumes,
+            crowded: state.crowded_members(),
             exposures: Exposure::of_all(state),
             failed_restores: crate::findings::exposure::failed_restores(state),
             state_backups,

@@ -7,7 +7,7 @@ use skep_cluster::admission::{Review, Trial};
 use skep_cluster::release::{ReadReplaced, ReleaseStatus, StoredRelease};
 use skep_cluster::stacks::Action;
 use skep_cluster::state::{
-    ClusterState, DocumentChange, GroupFit, HeldMember, ServiceGroup, TaskCounts, TasksRevision,
+    ClusterState, CrowdedMember, DocumentChange, GroupFit, HeldMember, ServiceGroup, TaskCounts, TasksRevision,
 };
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
@@ -77,6 +77,10 @@ impl ClusterState for View {
 
     fn held_members(&self, service: ServiceId) -> Vec<HeldMember> {
         crate::placement::holder::held(&self.0, service)
+    }
+
+    fn crowded_members(&self) -> Vec<CrowdedMember> {
+        crate::placement::distance::crowded(&self.0)
     }
 
     fn trial(&self) -> Box<dyn Trial> {

@@ -42,6 +42,8 @@ pub trait ClusterState: Send + Sync + 'static {
     fn fit(&self, groups: &[ServiceGroup]) -> Vec<GroupFit>;
     /// The members of a StatefulSet that wait for nothing but a lost node.
     fn held_members(&self, service: ServiceId) -> Vec<HeldMember>;
+    /// The members that run beside another one, and could run apart.
+    fn crowded_members(&self) -> Vec<CrowdedMember>;
     /// A copy on which steps can be tried.
     fn trial(&self) -> Box<dyn Trial>;
     /// Reviews a change of a service that this version contains. `None` stands for a service that does not exist.
@@ -141,6 +143,22 @@ pub struct HeldMember {
     pub slot: u32,
     /// The lost node of that task.
     pub node: NodeId,
+}
+
+/// A member on the node of another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CrowdedMember {
+    pub service: ServiceId,
+    pub namespace: String,
+    /// The names of the two: of a StatefulSet's pod, or else of the service.
+    pub name: String,
+    pub beside: String,
+    pub node: NodeId,
+    /// A node without members that can take it.
+    pub free: NodeId,
+    /// A volume that it would follow there.
+    pub volume: Option<String>,
+    pub since: Timestamp,
 }
 
 /// Services that have to run on one node, with the specs that they are about to get.

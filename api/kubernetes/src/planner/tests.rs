@@ -59,6 +59,30 @@ fn a_deployment_becomes_a_service_and_goes_with_it() {
 }
 
 #[test]
+fn a_preferred_anti_affinity_is_stored_with_the_namespace_and_not_in_the_spec() {
+    use skep_proto::model::kube::namespace::Namespace;
+
+    let planned = |preferences: Value| {
+        let (mut cluster, mut object) = (Cluster::default(), deployment("web", 1, "x:1", None));
+        object["spec"]["template"]["spec"]["affinity"] =
+            json!({"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferences}});
+        cluster.put(object);
+        cluster.settle();
+        let namespace: Namespace = cluster.world().0.document(&Namespace::path("shop")).unwrap().read().unwrap();
+        let terms = namespace.workloads[0].avoids.iter().map(|one| (one.weight, one.term.namespaces.join(" ")));
+        let task = &cluster.service("shop_web").unwrap().spec.task;
+        (terms.collect::<Vec<_>>(), task.placement.clone(), task.containers[0].pod.clone())
+    };
+    let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}});
+    // Earlier releases have accepted a term without a topologyKey.
+    let with = planned(
+        json!([{"weight": 30, "podAffinityTerm": term}, {"weight": 1, "podAffinityTerm": {"namespaces": ["a"]}}]),
+    );
+    let without = planned(json!([]));
+    assert_eq!(with, (vec![(30, "shop".to_owned())], without.1, without.2));
+}
+
+#[test]
 fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     use skep_backend::stacks::{Draft, Step};
     use skep_proto::model::secret::SecretData;

@@ -31,6 +31,7 @@ pub fn workload(workload: &Workload, service: &str, pod: &Pod, context: &Context
         hostname: if has_members { workload.meta.name.clone() } else { pod.hostname.clone() },
         subdomain: pod.subdomain.clone(),
         has_members,
+        avoids: pod.avoids.clone(),
         has_host_relay: pod.host_network && context.has_host_relay(),
     }
 }

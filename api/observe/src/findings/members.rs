@@ -48,6 +48,32 @@ pub fn held(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
     })
 }
 
+/// A member that runs beside another one, although a node is free.
+pub fn crowded(overview: &Overview, service: &ServiceOverview) -> Option<Finding> {
+    let member = overview.crowded.iter().find(|member| member.service == service.service.id)?;
+    let (name, node, free) =
+        (&member.name, overview.node_of(member.node)?.name(), overview.node_of(member.free)?.name());
+    let advice = match &member.volume {
+        Some(volume) => Advice::command(
+            &format!("Move {name} with its data, which restarts it"),
+            format!("skep volume move {} {}", quote(volume), quote(free)),
+        ),
+        None => Advice::command(
+            &format!("Restart {name}, which then gets another node"),
+            format!("kubectl delete pod -n {} {}", quote(&member.namespace), quote(name)),
+        ),
+    };
+    Some(Finding {
+        outcome: Outcome::Warning,
+        problem: format!("{}: the members {name} and {} both run on node {node}", service.name(), member.beside),
+        cause: format!("The loss of {node} would stop both. Node {free} has no member."),
+        advice: vec![advice],
+        affected: vec![Object::Node(node.to_owned())],
+        since: member.since,
+        ..about_service(Code::MembersShareNode, service)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use skep_core::view::View;
@@ -67,6 +93,15 @@ mod tests {
         all.filter(|finding| matches!(finding.object, Object::Service(_)))
             .map(|finding| (finding.code.clone(), command(&finding).unwrap_or_default()))
             .collect()
+    }
+
+    #[test]
+    fn members_on_one_node_are_a_finding_when_there_is_another() {
+        let mut world = World::new().nodes(1).with_manager().upgraded();
+        world.add_members("shop/db", 2, |_| {});
+        assert_eq!(found(&mut world), []);
+        world.add_zoned_node("n2", "");
+        assert_eq!(found(&mut world), [(Code::MembersShareNode, "kubectl delete pod -n shop db-1".into())]);
     }
 
     #[test]

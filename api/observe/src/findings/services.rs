@@ -39,6 +39,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
         dependencies::find(overview, service),
         outage_or_update(outage, stopped_update(overview, service)),
         restarting,
+        members::crowded(overview, service),
         workloads::failed_job(service),
         workloads::not_ready(overview, service),
     ];
@@ -55,7 +56,7 @@ pub fn find(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) -
 
 /// Whether a service's main finding can be the reason why none of its tasks serves.
 pub fn explains_outage(code: &Code) -> bool {
-    !matches!(code, Code::UpdateRolledBack | Code::ServiceBlocksDrain)
+    !matches!(code, Code::UpdateRolledBack | Code::ServiceBlocksDrain | Code::MembersShareNode)
 }
 
 /// The outage comes first: the finding of a paused update says that the other tasks keep running.

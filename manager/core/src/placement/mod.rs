@@ -5,6 +5,7 @@
 //! |---|---|
 //! | Does a node suit a spec, whatever runs there? | [`filter`], [`skep_proto::model::constraint`] |
 //! | Which nodes have room for a task now, and which is best? | `columns`, `affinity`, `service_tasks`, [`rank`] |
+//! | Which pods does it prefer not to be beside? | `distance` |
 //! | Where is the data of a task? | [`location`], [`mounts`] |
 //! | Does a removed service still write to it? | `writers` |
 //! | May an earlier task of its member still run? | `holder` |
@@ -15,6 +16,7 @@
 pub(crate) mod affinity;
 pub(crate) mod budget;
 pub(crate) mod columns;
+pub(crate) mod distance;
 pub mod eviction;
 pub mod filter;
 pub mod groups;

@@ -16,6 +16,8 @@ pub(crate) struct Key {
     pub failures: u32,
     /// The task mounts the daemon's socket, and the node is a worker, whose socket does not show the cluster.
     pub lacks_cluster_api: bool,
+    /// The weight of the pods beside the node that the pod prefers to avoid.
+    pub avoided: u32,
     /// Tasks of the service on the node.
     pub own: u32,
     /// Tasks of all services on the node.

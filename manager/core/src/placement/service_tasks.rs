@@ -71,6 +71,7 @@ impl ServiceTasks {
         Key {
             failures: self.failures(node),
             lacks_cluster_api: false,
+            avoided: 0,
             own: self.tasks[node as usize],
             tasks: columns.tasks[node as usize],
             node,

@@ -4,6 +4,7 @@ use skep_proto::model::{NodeId, Timestamp};
 
 use super::affinity::{Candidate, Neighbours};
 use super::columns::{Bits, Cache, Columns, Refused};
+use super::distance::{Avoided, Distance, Pod};
 use super::filter::Filter;
 use super::rank::Domain;
 use super::service_tasks::ServiceTasks;
@@ -17,6 +18,8 @@ pub struct Targets<'a> {
     cache: Cache,
     columns: Columns,
     neighbours: Option<Neighbours<'a>>,
+    /// Built when a pod needs a node.
+    distance: Option<Distance<'a>>,
     /// The tasks on their way, with the handles of their nodes.
     expected: Vec<(ServiceRef, u32)>,
 }
@@ -31,6 +34,7 @@ impl<'a> Targets<'a> {
             columns: Columns::of(state, &cache),
             cache,
             neighbours: Neighbours::of(state),
+            distance: None,
             expected: Vec::new(),
         }
     }
@@ -42,6 +46,19 @@ impl<'a> Targets<'a> {
             self.columns.take(node.handle(), spec);
             self.expected.push((service, node.handle()));
         }
+    }
+
+    /// Counts pods whose move begins in this version of the state.
+    pub(crate) fn expect(&mut self, node: NodeId, pods: &[Pod]) {
+        pods.iter().for_each(|pod| self.distance().add(*pod, node));
+    }
+
+    pub(crate) fn avoided_by(&mut self, pod: Pod) -> Avoided {
+        self.distance().avoided_by(pod)
+    }
+
+    fn distance(&mut self) -> &mut Distance<'a> {
+        self.distance.get_or_insert_with(|| Distance::of(self.state))
     }
 
     /// The one of `nodes` that the scheduler prefers among those with room for all `tasks`.

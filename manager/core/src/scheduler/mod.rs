@@ -12,12 +12,14 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use skep_proto::model::kube::placement::labels;
 use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeState, TaskState, Timestamp};
 use window::{Room, Window};
 
 use crate::placement::affinity::{Candidate, Neighbours};
 use crate::placement::columns::{Bits, Columns, Refused};
+use crate::placement::distance::{self, Avoided, Distance, Pod};
 use crate::placement::filter::Filter;
 use crate::placement::holder::{self, Holders};
 use crate::placement::location::{self, Location, Locator, Query};
@@ -90,6 +92,7 @@ fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) ->
     cache.has_affinity = neighbours.is_some();
     let mut round = Round {
         neighbours,
+        distance: None,
         state,
         now,
         columns: Columns::of(state, cache),
@@ -133,6 +136,8 @@ struct Round<'a> {
     tried: BTreeSet<(ServiceRef, u64)>,
     room: &'a Room,
     neighbours: Option<Neighbours<'a>>,
+    /// Built when the first pod is placed.
+    distance: Option<Distance<'a>>,
     plan: Plan,
 }
 
@@ -191,7 +196,9 @@ impl Round<'_> {
         unbound.sort_unstable_by_key(|(handle, row)| (row.slot, *handle));
         let has_volume = mounts::is_bound(&spec.task, record);
         let concerns = |all: &Neighbours<'_>| unbound.iter().any(|(_, row)| all.concerns(Candidate::of(service, row)));
-        if has_volume || self.neighbours.as_ref().is_some_and(concerns) {
+        let avoids_others = distance::concerns(state, record)
+            && self.distance.get_or_insert_with(|| Distance::of(state)).has_others(service);
+        if has_volume || avoids_others || self.neighbours.as_ref().is_some_and(concerns) {
             if !counted {
                 self.own.count(state, service, version, self.now);
             }
@@ -213,7 +220,7 @@ impl Round<'_> {
             if !counted {
                 self.own.count(state, service, version, self.now);
             }
-            placed = self.place_on(&fitting, &unbound, spec, &mut refused);
+            placed = self.place_on(&fitting, &unbound, spec, None, &mut refused);
         }
         // The service may have been bound to its volumes until now.
         unbound[placed..].iter().for_each(|(handle, row)| self.explain_task(*handle, row, None));
@@ -243,6 +250,7 @@ impl Round<'_> {
         fitting: &Bits,
         tasks: &[(u32, &TaskRow)],
         spec: &SharedSpec,
+        avoided: Option<&Avoided>,
         refused: &mut Refused,
     ) -> usize {
         let (state, columns, own) = (self.state, &mut self.columns, &mut self.own);
@@ -255,9 +263,12 @@ impl Round<'_> {
                 node.manager.is_none() && (spec.task.restarts_in_place || node.description.lacks_docker_socket())
             })
         };
-        let keys = allowed
-            .into_iter()
-            .map(|node| Key { lacks_cluster_api: needs_api && is_worker(node), ..own.key(node, columns) });
+        let weight = |node| avoided.and_then(|all| Some(all.weight(&labels(state.nodes().at(node)?)))).unwrap_or(0);
+        let keys = allowed.into_iter().map(|node| Key {
+            lacks_cluster_api: needs_api && is_worker(node),
+            avoided: weight(node),
+            ..own.key(node, columns)
+        });
         let preferences = self.cache.preferences(state, &spec.task.placement.preferences);
         let mut nodes = Domain::of(keys.collect(), &preferences);
         let mut placed = 0;
@@ -275,6 +286,11 @@ impl Round<'_> {
             });
             let Some(node) = node.and_then(|node| self.cache.node(node)) else { break };
             self.plan.groups.push(assign(*handle, row, node, self.neighbours.as_mut()));
+            if let (Some(distance), Some(service), Some(node)) =
+                (&mut self.distance, row.service, state.nodes().lookup(node))
+            {
+                distance.add(Pod { service, slot: row.slot }, node.id);
+            }
             placed += 1;
         }
         placed
@@ -356,7 +372,9 @@ impl Round<'_> {
         let mut fitting = self.columns.fitting(self.state, self.cache, spec, refused, nodes);
         filter_by_affinity(self.neighbours.as_ref(), row, &mut fitting, refused);
         let before = self.plan.groups.len();
-        self.place_on(&fitting, &[(handle, row)], spec, refused);
+        let distance = self.distance.as_ref().zip(row.service).filter(|(all, service)| all.has_others(*service));
+        let avoided = distance.map(|(all, service)| all.avoided_by(Pod { service, slot: row.slot }));
+        self.place_on(&fitting, &[(handle, row)], spec, avoided.as_ref(), refused);
         self.plan.groups[before..].iter().flat_map(|group| &group.changes).find_map(|change| match change {
             Change::Assign { node, .. } => Some(*node),
             _ => None,

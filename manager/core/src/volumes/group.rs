@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::placement::labels;
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::{MovePhase, TaskImage, VolumeMove};
 use skep_proto::model::volume::STAY;
 use skep_proto::model::{Availability, ClusterVolume, Node, NodeId, NodeState, Service, Timestamp};
 
 use super::moves::request::MoveError;
+use crate::placement::distance::{self, Avoided, Pod};
 use crate::placement::filter::allows_staying;
 use crate::placement::targets::Targets;
 use crate::placement::{budget, location, mounts};
@@ -20,6 +22,20 @@ pub(super) struct VolumeGroup<'a> {
     pub state: &'a State,
     /// At least one.
     pub records: Vec<&'a ClusterVolume>,
+}
+
+/// What the pods of a group avoid.
+pub(super) struct Nearness(Vec<Avoided>);
+
+impl Nearness {
+    pub fn has_sibling(&self, node: NodeId) -> bool {
+        self.0.iter().any(|avoided| avoided.siblings.contains_key(&node))
+    }
+
+    /// The lowest is best.
+    pub fn rank(&self, node: &Node) -> (bool, u32) {
+        (self.has_sibling(node.id), self.0.iter().map(|avoided| avoided.weight(&labels(node))).sum())
+    }
 }
 
 /// A slot whose task needs a volume.
@@ -171,6 +187,18 @@ impl<'a> VolumeGroup<'a> {
         tasks
     }
 
+    /// The users that are pods.
+    pub fn pods(&self) -> Vec<Pod> {
+        let users = self.users().filter(|user| distance::concerns(self.state, user.service));
+        let pod =
+            |user: User<'_>| Some(Pod { service: self.state.services().reference(user.service.id)?, slot: user.slot });
+        BTreeSet::from_iter(users.filter_map(pod)).into_iter().collect()
+    }
+
+    pub fn nearness(&self, targets: &mut Targets<'_>) -> Nearness {
+        Nearness(self.pods().into_iter().map(|pod| targets.avoided_by(pod)).collect())
+    }
+
     pub fn images(&self) -> Vec<TaskImage> {
         let containers = self.users().flat_map(|user| &user.service.spec.task.containers);
         let images: BTreeMap<&str, TaskImage> = containers.map(|spec| (&*spec.image, spec.into())).collect();
@@ -209,18 +237,37 @@ impl<'a> VolumeGroup<'a> {
         targets: &mut Targets<'_>,
         nodes: impl Iterator<Item = &'a Node>,
     ) -> Result<NodeId, MoveError> {
-        let (mut able, mut refusal) = (Vec::new(), None);
+        let (mut able, mut refusal) = (BTreeMap::<_, Vec<NodeId>>::new(), None);
+        let nearness = self.nearness(targets);
         let destination = self.users().find_map(|user| user.destination(self.state, self.owner()));
         for node in nodes.filter(|node| destination.is_none_or(|destination| destination == node.id)) {
             match self.check_target(node) {
-                Ok(()) => able.push(node.id),
+                Ok(()) => able.entry(nearness.rank(node)).or_default().push(node.id),
                 Err(error) => refusal = refusal.or(Some(error)),
             }
         }
         if able.is_empty() {
             return Err(refusal.unwrap_or(MoveError::NoOtherNode));
         }
-        targets.best(&able, &self.tasks()).map_err(MoveError::Unfit)
+        let tasks = self.tasks();
+        let best = able.values().find_map(|nodes| targets.best(nodes, &tasks).ok());
+        // The explanation counts all nodes.
+        best.map_or_else(|| targets.best(&Vec::from_iter(able.into_values().flatten()), &tasks), Ok)
+            .map_err(MoveError::Unfit)
+    }
+
+    /// A drain usually ends, and nothing would move a member back. So one that is alone on its node waits for that node
+    /// rather than join a sibling.
+    pub fn check_distance(&self, targets: &mut Targets<'_>, to: NodeId) -> Result<(), MoveError> {
+        let (owner, nearness) = (self.state.nodes().get(self.owner()), self.nearness(targets));
+        let may_return = owner.is_some_and(|node| {
+            node.spec.availability != Availability::Active
+                && self.users().all(|user| allows_staying(node, &user.service.spec.task))
+        });
+        if may_return && nearness.has_sibling(to) && !nearness.has_sibling(self.owner()) {
+            return Err(MoveError::BesideSibling(self.records[0].name().to_owned()));
+        }
+        Ok(())
     }
 
     pub fn check_target(&self, node: &Node) -> Result<(), MoveError> {

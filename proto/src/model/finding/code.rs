@@ -119,6 +119,9 @@ codes! {
         ServiceUnhealthy(Service): "failed; warning while a task serves",
         /// Tasks have waited a minute for a condition of `depends_on`.
         ServiceAwaitsDependency(Service): "failed; warning while a task serves",
+        /// Two members of a StatefulSet, or two pods with data that prefer to stay apart, run on one node, and another
+        /// node could take one of them.
+        MembersShareNode(Service): "warning",
         /// A service that should run has had no ready task for a minute, and no other code says why.
         ServiceNotRunning(Service): "failed; warning while its volume moves",
         /// A pod has not been ready for five minutes, while other pods of its workload serve.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::backends::{Frontend, WrittenAddress};
 use super::budget::{Amount, Budget};
 use super::details::PodDetails;
+use super::placement::WeightedTerm;
 use super::selector::Selector;
 use crate::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use crate::model::document::{Kind, Stored};
@@ -63,6 +64,9 @@ pub struct Workload {
     /// The Service below whose name the pods have their host names, or empty.
     pub subdomain: String,
     pub has_members: bool,
+    /// The pods that its pods prefer not to be beside. In the spec, this would replace the pods of earlier releases.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub avoids: Vec<WeightedTerm>,
     /// The pods are on their nodes' network, and their addresses are those of their relays.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_host_relay: bool,

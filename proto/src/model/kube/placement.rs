@@ -47,6 +47,15 @@ pub struct PodTerm {
     pub same_revision: bool,
 }
 
+/// A preferred anti-affinity (core/v1, `WeightedPodAffinityTerm`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WeightedTerm {
+    /// From 1 to 100.
+    pub weight: u32,
+    pub term: PodTerm,
+}
+
 impl Taint<'_> {
     pub fn label(&self) -> (String, String) {
         (format!("{TAINT_PREFIX}{}/{}", self.effect, self.key), self.value.to_owned())

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use skep_docker_json::credentials::Credentials;
 use skep_proto::model::container::DnsConfig;
+use skep_proto::model::kube::placement::WeightedTerm;
 use skep_proto::model::pod::{PodContainer, Role};
 use skep_proto::model::service::{PortConfig, Protocol};
 use skep_proto::model::task::{Placement, Resources};
@@ -89,6 +90,7 @@ pub struct Pod {
     /// Sum of the reservations.
     pub resources: Resources,
     pub placement: Placement,
+    pub avoids: Vec<WeightedTerm>,
     pub ports: Vec<ContainerPort>,
     /// Ports that are published only on the pod's node.
     pub host_ports: Vec<PortConfig>,
@@ -192,7 +194,7 @@ pub fn read(template: &Template, context: &Context<'_>, uses: &mut Uses, problem
             }
             "affinity" => {
                 let details = common.as_mut().map(|common| &mut common.details);
-                placement::affinity(value, context, (&mut pod.placement, details), problems);
+                pod.avoids = placement::affinity(value, context, (&mut pod.placement, details), problems);
             }
             "topologySpreadConstraints" => placement::spread(value, &mut pod.placement, problems),
             // Taints concern only pods with details.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::kube::placement::PodTerm;
+use skep_proto::model::kube::placement::{PodTerm, WeightedTerm};
 use skep_proto::model::kube::selector::{Operator, Requirement, Selector};
 use skep_proto::model::task::Placement;
 
@@ -90,12 +90,13 @@ pub fn node_terms(node: &Node, problems: &mut Problems) -> Vec<Selector> {
 }
 
 /// Reads `affinity`. What is required becomes part of the `details` if the pod has them, and constraints otherwise.
+/// Returns the preferred anti-affinity.
 pub fn affinity(
     node: &Node,
     context: &Context<'_>,
     (placement, mut details): (&mut Placement, Option<&mut PodDetails>),
     problems: &mut Problems,
-) {
+) -> Vec<WeightedTerm> {
     for field in entries(node, "affinity", problems) {
         let (value, details) = (&field.value, details.as_deref_mut());
         match field.key.as_str() {
@@ -107,10 +108,11 @@ pub fn affinity(
             _ => unknown_key(field, "affinity", &["nodeAffinity", "podAffinity", "podAntiAffinity"], problems),
         }
     }
+    pod_term::avoided(node, context)
 }
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+pub const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 fn node_affinity(
     node: &Node,
@@ -219,9 +221,10 @@ fn anti_affinity(
             let topology = term.get("topologyKey").and_then(|node| node.as_text()).unwrap_or_default();
             match (means_itself, topology, is_required) {
                 (true, HOSTNAME, true) => placement.max_replicas = 1,
-                // Tasks of a service are always spread over nodes.
+                // Tasks of a service are always spread over nodes. `pod_term::avoided` adds those of other services.
                 (true, HOSTNAME, false) => {}
                 (true, zone, false) if !zone.is_empty() => placement.preferences.push(subject(zone)),
+                (_, _, false) if context.has_details() && pod_term::preference(item, context).is_some() => {}
                 (_, _, false) => problems
                     .warn(item.location, "this preference is left out: tasks keep no distance to other services"),
                 (_, _, true) => {

@@ -1,6 +1,6 @@
-//! The terms of a required affinity or anti-affinity to pods (core/v1, `PodAffinityTerm`).
+//! The terms of an affinity or anti-affinity to pods (core/v1, `PodAffinityTerm`).
 
-use skep_proto::model::kube::placement::PodTerm;
+use skep_proto::model::kube::placement::{PodTerm, WeightedTerm};
 use skep_proto::model::kube::selector::{Operator, Requirement};
 
 use super::{Context, placement};
@@ -16,6 +16,24 @@ const REVISION_LABELS: [&str; 2] = ["pod-template-hash", "controller-revision-ha
 
 pub fn read_all(node: &Node, context: &Context<'_>, problems: &mut Problems) -> Vec<PodTerm> {
     items(node, "a required affinity", problems).iter().map(|item| read(item, context, problems)).collect()
+}
+
+/// The preferred anti-affinity in `affinity`.
+pub fn avoided(affinity: &Node, context: &Context<'_>) -> Vec<WeightedTerm> {
+    let list = affinity.get("podAntiAffinity").and_then(|node| node.get(placement::PREFERRED));
+    let Some(list) = list.filter(|_| context.has_details()) else { return Vec::new() };
+    items(list, "podAntiAffinity", &mut Problems::default())
+        .iter()
+        .filter_map(|item| preference(item, context))
+        .collect()
+}
+
+/// `None` for one that cannot be read. That is no error, because earlier releases have accepted it.
+pub fn preference(item: &Node, context: &Context<'_>) -> Option<WeightedTerm> {
+    let mut problems = Problems::default();
+    let term = read(item.get("podAffinityTerm")?, context, &mut problems);
+    let weight = item.get("weight").and_then(|node| node.as_text()?.parse::<u32>().ok()).unwrap_or(1).clamp(1, 100);
+    (problems.count() == 0).then_some(WeightedTerm { weight, term })
 }
 
 fn read(node: &Node, context: &Context<'_>, problems: &mut Problems) -> PodTerm {

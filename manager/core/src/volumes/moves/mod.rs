@@ -167,12 +167,14 @@ impl<'a> Round<'a> {
         let mut among = |avoided: Option<NodeId>| {
             group.check_source()?;
             let others = state.nodes().values().filter(|node| node.id != group.owner() && Some(node.id) != avoided);
-            group.choose_target(targets, others.map(|node| &**node))
+            let to = group.choose_target(targets, others.map(|node| &**node))?;
+            group.check_distance(targets, to).map(|()| to)
         };
         let avoided = failure.and_then(|failure| failure.to);
         match among(avoided).or_else(|_| among(None)) {
             Ok(to) => {
                 targets.reserve(to, &group.tasks());
+                targets.expect(to, &group.pods());
                 self.plan.groups.push(group.begin(to, false, self.epochs.next(), now));
             }
             Err(error) => {

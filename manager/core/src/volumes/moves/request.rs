@@ -43,6 +43,10 @@ pub enum MoveError {
     Owned { volume: String, node: String },
     #[error("the cluster has no other node")]
     NoOtherNode,
+    #[error(
+        "each node that could take it has another member, so it waits for its own node; `skep volume move {0} NODE` moves it anyway"
+    )]
+    BesideSibling(String),
     /// With the scheduler's explanation.
     #[error("{0}")]
     Unfit(String),

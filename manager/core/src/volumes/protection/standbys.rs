@@ -132,6 +132,7 @@ fn choose<'a>(
     let first = group.records.iter().map(|record| record.name()).min().unwrap_or_default();
     let protection = strictest(&group.records);
     let (mut suitable, mut behind, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let crowded = crowded(round, group, owner, before, wanted);
     for standby in before {
         let Some(node) = state.nodes().get(standby.node) else { continue };
         let report = node.description.transfer(first, standby.epoch);
@@ -142,7 +143,7 @@ fn choose<'a>(
         });
         let is_absent = is_lost(node) && round.has_reached(node.meta.updated_at.after(ABSENCE));
         let into = match is_behind {
-            _ if is_absent || !suits(group, node) => &mut others,
+            _ if is_absent || !suits(group, node) || crowded.contains(&node.id) => &mut others,
             true => &mut behind,
             false => &mut suitable,
         };
@@ -167,6 +168,29 @@ fn choose<'a>(
     nodes
 }
 
+/// The standbys from which a failover would put a member beside a sibling, as far as other nodes can replace them.
+fn crowded<'a>(
+    round: &mut Round<'a>,
+    group: &VolumeGroup<'a>,
+    owner: &Node,
+    before: &[Standby],
+    wanted: usize,
+) -> Vec<NodeId> {
+    if before.is_empty() || group.pods().is_empty() {
+        return Vec::new();
+    }
+    let (state, nearness) = (round.state, group.nearness(round.targets()));
+    let mut taken = Vec::from_iter(before.iter().map(|standby| standby.node));
+    let suitable = taken.iter().copied().filter(|id| state.nodes().get(*id).is_some_and(|node| suits(group, node)));
+    let (mut crowded, mut apart): (Vec<_>, Vec<_>) = suitable.partition(|node| nearness.has_sibling(*node));
+    while !crowded.is_empty() && apart.len() < wanted {
+        let Some(node) = best(round, group, owner, &taken).filter(|node| !nearness.has_sibling(*node)) else { break };
+        taken.push(node);
+        apart.push(node);
+    }
+    crowded.split_off(wanted.saturating_sub(apart.len()).min(crowded.len()))
+}
+
 /// Whether the group's tasks may run on the node, now or after its reboot.
 fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
     let is_leaving = node.spec.availability == Availability::Drain
@@ -178,8 +202,8 @@ fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
         })
 }
 
-/// Of the nodes with room for the tasks, one with the fewest standbys. A manager that the quorum needs comes last:
-/// without both the leader and the standby, nobody grants a lease.
+/// Of the nodes with room for the tasks, one far from the pods that they avoid, and then with the fewest standbys. A
+/// manager that the quorum needs comes last: without both the leader and the standby, nobody grants a lease.
 fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken: &[NodeId]) -> Option<NodeId> {
     let state = round.state;
     let is_cleaning = |node: &Node| group.records.iter().flat_map(|r| &r.leftovers).any(|left| left.node == node.id);
@@ -199,7 +223,11 @@ fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken:
     }
     let managers = Vec::from_iter(state.managers().map(|manager| manager.id));
     let is_vital = |node| managers.len() < 3 && managers.contains(&node);
-    let mut by_count: BTreeMap<(bool, usize), Vec<NodeId>> = BTreeMap::new();
-    counts.into_iter().for_each(|(node, count)| by_count.entry((is_vital(node), count)).or_default().push(node));
+    let nearness = group.nearness(round.targets());
+    let mut by_count: BTreeMap<_, Vec<NodeId>> = BTreeMap::new();
+    for (id, count) in counts {
+        let rank = state.nodes().get(id).map(|node| nearness.rank(node));
+        by_count.entry((is_vital(id), rank, count)).or_default().push(id);
+    }
     by_count.into_values().find_map(|nodes| round.targets().best(&nodes, &group.tasks()).ok())
 }

@@ -1,4 +1,5 @@
 mod copies;
+mod distance;
 mod failover;
 mod lineage;
 mod ownership;

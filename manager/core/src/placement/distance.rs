@@ -1,0 +1,224 @@
+//! The distance that pods prefer to keep (Kubernetes, "Assigning Pods to Nodes", preferred anti-affinity).
+//!
+//! A term counts for both pods, as in Kubernetes. The members of a StatefulSet avoid each other's nodes without a term.
+//!
+//! A *member* is a pod of a StatefulSet, or a single pod with a volume, as operators of databases create them. Members
+//! that avoid each other are *siblings*: the loss of their common node may end a quorum.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_cluster::state::CrowdedMember;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::kube::namespace::{Namespace, Workload};
+use skep_proto::model::kube::order::Order;
+use skep_proto::model::kube::placement::{self, WeightedTerm};
+use skep_proto::model::volume::VolumeUser;
+use skep_proto::model::{Labels, NodeId, Service, ServiceMode, Timestamp};
+
+use super::targets::Targets;
+use super::{holder, mounts};
+use crate::pods;
+use crate::store::{ServiceRef, State, TaskRow};
+
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// A pod, whether or not it has a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Pod {
+    pub service: ServiceRef,
+    /// 0 if it is not known, and in a global service.
+    pub slot: u32,
+}
+
+/// The workloads of all namespaces. Pods count with the labels of their newest template.
+pub(crate) struct Distance<'a> {
+    state: &'a State,
+    namespaces: Vec<Namespace>,
+    /// The positions of the namespace and of the workload in it.
+    workloads: BTreeMap<ServiceRef, (usize, usize)>,
+    /// Pods that are on their way to a node.
+    expected: Vec<(Pod, NodeId)>,
+}
+
+/// The pods that one pod avoids, or that avoid it.
+#[derive(Default)]
+pub(crate) struct Avoided {
+    /// The sums of the weights, by the key and the value of a label of nodes.
+    weights: BTreeMap<String, BTreeMap<String, u32>>,
+    pub siblings: BTreeMap<NodeId, Pod>,
+}
+
+/// Whether the tasks of the service are pods that may keep a distance.
+pub(crate) fn concerns(state: &State, service: &Service) -> bool {
+    PodDetails::of_task(&service.spec.task).is_some() && state.supports(Feature::Members)
+}
+
+fn is_member(service: &Service) -> bool {
+    Order::of(&service.spec).members.is_some()
+        || (service.spec.mode == ServiceMode::Replicated { replicas: 1 } && mounts::has_any(&service.spec.task))
+}
+
+impl<'a> Distance<'a> {
+    pub(crate) fn of(state: &'a State) -> Self {
+        let namespaces = Vec::from_iter(pods::namespaces(state));
+        let mut workloads = BTreeMap::new();
+        for (outer, namespace) in namespaces.iter().enumerate() {
+            for (inner, workload) in namespace.workloads.iter().enumerate() {
+                let service = state.services().named(&workload.service).filter(|service| !service.pending_delete);
+                workloads.extend(service.and_then(|own| Some((state.services().reference(own.id)?, (outer, inner)))));
+            }
+        }
+        Self { state, namespaces, workloads, expected: Vec::new() }
+    }
+
+    /// Counts a pod that has just got a node.
+    pub(crate) fn add(&mut self, pod: Pod, node: NodeId) {
+        self.expected.push((pod, node));
+    }
+
+    /// Whether terms relate the service to another one. The scheduler spreads the tasks of one service anyway.
+    pub(crate) fn has_others(&self, service: ServiceRef) -> bool {
+        self.workloads.keys().any(|other| *other != service && !self.terms(service, *other).is_empty())
+    }
+
+    pub(crate) fn avoided_by(&self, pod: Pod) -> Avoided {
+        let (state, mut avoided) = (self.state, Avoided::default());
+        let Some(own) = state.services().lookup(pod.service) else { return avoided };
+        let volumes = |service: &Service, slot| mounts::of_slot(&service.spec.task, service, slot);
+        let own_volumes = volumes(own, pod.slot);
+        for reference in self.workloads.keys().copied() {
+            let terms = self.terms(pod.service, reference);
+            let Some(other) = state.services().lookup(reference).filter(|_| !terms.is_empty()) else { continue };
+            for (peer, id) in self.places(reference, other).into_iter().filter(|(peer, _)| *peer != pod) {
+                let Some(node) = state.nodes().get(id) else { continue };
+                let labels = placement::labels(node);
+                for (key, weight) in &terms {
+                    let Some(value) = labels.get(*key) else { continue };
+                    *avoided.weights.entry((*key).to_owned()).or_default().entry(value.clone()).or_default() += weight;
+                }
+                // Pods with a common claim cannot part.
+                let shares = || {
+                    volumes(other, peer.slot)
+                        .iter()
+                        .any(|one| one.is_pinned && own_volumes.iter().any(|own| own.name == one.name))
+                };
+                if is_member(own) && is_member(other) && !shares() {
+                    avoided.siblings.entry(id).or_insert(peer);
+                }
+            }
+        }
+        avoided
+    }
+
+    /// The topology keys and weights of the terms by which either service avoids the other.
+    fn terms(&self, one: ServiceRef, other: ServiceRef) -> Vec<(&str, u32)> {
+        let Some((first, second)) = self.workload(one).zip(self.workload(other)) else { return Vec::new() };
+        let selects = |WeightedTerm { term, .. }: &WeightedTerm, (namespace, workload): (&Namespace, &Workload)| {
+            (term.namespaces.contains(&namespace.name)
+                || term.namespace_selector.as_ref().is_some_and(|selector| selector.matches(&namespace.labels)))
+                && term.pods.as_ref().is_some_and(|selector| selector.matches(&workload.labels))
+                && (!term.same_revision || one == other)
+        };
+        let own = first.1.avoids.iter().filter(|term| selects(term, second));
+        let theirs = second.1.avoids.iter().filter(|term| selects(term, first));
+        let is_set = one == other
+            && self.state.services().lookup(one).is_some_and(|service| holder::has_members(self.state, service));
+        let terms = own.chain(theirs).map(|one| (one.term.topology_key.as_str(), one.weight));
+        terms.chain(is_set.then_some((HOSTNAME, 1))).collect()
+    }
+
+    fn workload(&self, service: ServiceRef) -> Option<(&Namespace, &Workload)> {
+        let (outer, inner) = *self.workloads.get(&service)?;
+        Some((&self.namespaces[outer], &self.namespaces[outer].workloads[inner]))
+    }
+
+    /// Where the pods of a service are. A member is where its volume is or goes, also between two of its tasks.
+    fn places(&self, reference: ServiceRef, service: &Service) -> BTreeSet<(Pod, NodeId)> {
+        let state = self.state;
+        let mut places = BTreeSet::from_iter(self.expected.iter().copied().filter(|(pod, _)| pod.service == reference));
+        let members = match service.spec.mode {
+            ServiceMode::Replicated { replicas } if is_member(service) => replicas,
+            _ => 0,
+        };
+        for (_, row) in state.rows_of_service(reference).filter(|(_, row)| !row.is_step()) {
+            let home = if u64::from(row.slot) <= members { home(state, service, row.slot) } else { None };
+            let own = row.node.filter(|_| row.is_live() && row.occupies_node()).and_then(|at| state.nodes().lookup(at));
+            let node = home.map(|(_, node)| node).or(own.map(|node| node.id));
+            places.extend(node.map(|node| (Pod { service: reference, slot: row.slot }, node)));
+        }
+        places
+    }
+
+    fn name(&self, pod: Pod) -> String {
+        match self.workload(pod.service) {
+            Some((_, own)) if own.has_members => format!("{}-{}", own.hostname, pod.slot.saturating_sub(1)),
+            Some((_, own)) => own.service.clone(),
+            None => String::new(),
+        }
+    }
+}
+
+/// A recorded volume of the slot, and the node that has it or is getting it.
+fn home(state: &State, service: &Service, slot: u32) -> Option<(String, NodeId)> {
+    let is_own = |user: &VolumeUser| user.slot == slot && user.service == service.spec.annotations.name;
+    mounts::of_slot(&service.spec.task, service, slot).into_iter().find_map(|volume| {
+        let record = state.volumes_named(&volume.name).into_iter().find(|record| record.users.iter().any(is_own))?;
+        Some((volume.name, record.moving.as_ref().map_or(record.owner, |moving| moving.to)))
+    })
+}
+
+impl Avoided {
+    /// The weight against a node with these labels. The lowest is best.
+    pub(crate) fn weight(&self, labels: &Labels) -> u32 {
+        self.weights.iter().filter_map(|(key, values)| values.get(labels.get(key)?)).sum()
+    }
+}
+
+/// See [`skep_cluster::state::ClusterState::crowded_members`]. It returns one member of a service at most.
+pub fn crowded(state: &State) -> Vec<CrowdedMember> {
+    let services =
+        state.services().iter().filter(|(_, one)| !one.pending_delete && concerns(state, one) && is_member(one));
+    let mut on_nodes = BTreeMap::<_, Vec<&TaskRow>>::new();
+    for (_, row) in services.flat_map(|(service, _)| state.rows_of_service(service)) {
+        if row.is_running() && !row.is_step() && super::eviction::must_move(state, row).is_none() {
+            on_nodes.entry(row.node).or_default().push(row);
+        }
+    }
+    // The newest task has joined the others, so it is the one to leave.
+    let mut rows = Vec::from_iter(on_nodes.into_values().filter(|rows| rows.len() > 1).flatten());
+    if rows.is_empty() {
+        return Vec::new();
+    }
+    rows.sort_by_key(|row| std::cmp::Reverse((row.created_index, row.slot)));
+    let (distance, mut targets) = (Distance::of(state), None);
+    let mut named = BTreeSet::new();
+    let crowded = |row: &TaskRow| {
+        let pod = Pod { service: row.service.filter(|service| !named.contains(service))?, slot: row.slot };
+        let (service, node) = (state.services().lookup(pod.service)?, state.nodes().lookup(row.node?)?.id);
+        let home = home(state, service, row.slot);
+        // Its volume is being moved, or is not recorded yet.
+        if home.as_ref().map_or(mounts::has_any(&service.spec.task), |(_, home)| *home != node) {
+            return None;
+        }
+        let siblings = distance.avoided_by(pod).siblings;
+        let beside = *siblings.get(&node)?;
+        let free = Vec::from_iter(state.nodes().values().map(|node| node.id).filter(|id| !siblings.contains_key(id)));
+        let free = targets.get_or_insert_with(|| Targets::new(state, state.now())).best(&free, &[pod.service]).ok()?;
+        named.extend([pod.service, beside.service]);
+        Some(CrowdedMember {
+            service: service.id,
+            namespace: distance.workload(pod.service)?.0.name.clone(),
+            name: distance.name(pod),
+            beside: distance.name(beside),
+            node,
+            free,
+            volume: home.map(|(volume, _)| volume),
+            since: Timestamp(row.created_ms),
+        })
+    };
+    rows.into_iter().filter_map(crowded).collect()
+}
