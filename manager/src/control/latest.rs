@@ -41,5 +41,12 @@ pub async fn commit<'a>(
 
 /// Whether the change may succeed when it is made again of a later state.
 pub(super) fn came_second(refused: &Refusal) -> bool {
-    matches!(refused, Refusal::OutOfSequence { .. } | Refusal::SubnetOverlap { .. } | Refusal::VniInUse { .. })
+    matches!(
+        refused,
+        Refusal::OutOfSequence { .. }
+            | Refusal::SubnetOverlap { .. }
+            | Refusal::VniInUse { .. }
+            | Refusal::TaskChanged { .. }
+            | Refusal::SlotTaken { .. }
+    )
 }
