@@ -18,6 +18,10 @@ impl Observed {
         Self { tasks: state.tasks().map(|task| (task.id, task)).collect(), state }
     }
 
+    pub fn shared(&self) -> Arc<State> {
+        Arc::clone(&self.state)
+    }
+
     pub fn tasks(&self) -> impl Iterator<Item = &Task> {
         self.tasks.values()
     }

@@ -54,6 +54,9 @@ pub enum Situation {
     PointOfSeveralNodes,
     PointRemoved,
     PointRestored,
+    MemberHeld,
+    MemberResolved,
+    MembersApart,
 }
 
 impl Situation {

@@ -17,7 +17,7 @@ use super::own_secrets;
 use crate::machine::Machine;
 use crate::machine::containers::{Program, secrets_of, volumes_of};
 use crate::observed::Observed;
-use crate::work::specs::{SHARED_VOLUME, STACK};
+use crate::work::specs::{SHARED_VOLUME, STACK, WORKLOADS};
 use crate::world::World;
 
 pub const NAME: &str = "the cluster converges";
@@ -212,10 +212,10 @@ fn service(world: &World, state: &Observed, service: &Service) -> anyhow::Result
     Ok(())
 }
 
-/// Each Deployment has a service with its image, and no other service is of a manifest.
+/// Each workload has a service with its image, and no other service is of a manifest.
 fn manifests(state: &Observed) -> anyhow::Result<()> {
     let mut wanted = BTreeSet::new();
-    for document in state.documents().values().filter(|document| document.resource() == "deployments.apps") {
+    for document in state.documents().values().filter(|document| WORKLOADS.contains(&document.resource())) {
         let object: serde_json::Value = serde_json::from_slice(&document.content.0)?;
         let image = object["spec"]["template"]["spec"]["containers"][0]["image"].as_str().context("no image")?;
         wanted.insert((document.id.to_string(), image.to_owned()));

@@ -11,9 +11,12 @@ mod known_networks;
 mod last_rounds;
 mod left_workers;
 mod log_matching;
+mod member_distance;
 mod newest_snapshot;
 mod no_harm;
 pub mod no_leftovers;
+mod one_address;
+mod one_holder;
 mod one_host;
 mod one_leader;
 mod one_owner;
@@ -69,6 +72,9 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<same_state::SameState>::default(),
         Box::new(one_owner::OneOwner),
         Box::<one_task_per_slot::OneTaskPerSlot>::default(),
+        Box::<one_holder::OneHolder>::default(),
+        Box::new(one_address::OneAddress),
+        Box::new(member_distance::MemberDistance),
         Box::<one_start::OneStart>::default(),
         Box::<own_secrets::OwnSecrets>::default(),
         Box::<update_parallelism::UpdateParallelism>::default(),

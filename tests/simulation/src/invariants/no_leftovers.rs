@@ -26,6 +26,8 @@ pub fn check(world: &World) -> anyhow::Result<()> {
         path.contains(STACK)
             || path.contains(crate::work::protection::PROTECTED)
             || path.starts_with(Kind::AcmeAccount.resource())
+            // The generation of a deleted claim keeps the next one from finding its data.
+            || path.starts_with(Kind::Claim.resource())
             || path.ends_with(".example.com")
     };
     let tables = [

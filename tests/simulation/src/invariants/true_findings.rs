@@ -36,7 +36,8 @@ const RETURN: Duration = Duration::from_secs(2);
 const HEALED: Duration = Duration::from_secs(20);
 
 /// The codes that say that tasks of a service do not run.
-const OUTAGE: [Code; 11] = [
+const OUTAGE: [Code; 12] = [
+    Code::MemberAwaitsNode,
     Code::ServiceUnplaced,
     Code::ServiceVolumeUnavailable,
     Code::ServiceVolumeRecovering,

@@ -46,7 +46,7 @@ pub enum Operation {
     Rebalance,
     /// Gives a service a new secret, and removes those that are unused.
     ReplaceSecret,
-    /// Creates, changes or removes a Deployment.
+    /// Creates, changes or removes a Deployment or a StatefulSet.
     Manifest,
     /// `skep apply` of a Compose file, or a rollback.
     Apply,

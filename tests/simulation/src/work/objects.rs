@@ -11,7 +11,7 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::{ConfigSpec, Document, SecretSpec, Service, ServiceMode, ServiceSpec};
 
 use super::Client;
-use super::specs::{self, DEPLOYMENTS, SERVICES, named, pick};
+use super::specs::{self, DEPLOYMENTS, SERVICES, STATEFUL_SETS, WORKLOADS, named, pick};
 use crate::invariants::acknowledged;
 use crate::machine::containers::Program;
 use crate::machine::lock;
@@ -132,17 +132,27 @@ impl Client {
     }
 
     pub(super) async fn apply_manifest(&mut self) -> Outcome {
-        let name = pick(&DEPLOYMENTS, &mut self.rng);
-        let path = Document::path("deployments.apps", "default", name);
-        let stored = self.control.current_state().await?.document(&path);
+        let (state, is_set) = (self.control.current_state().await?, self.rng.random::<bool>());
+        let name = pick(if is_set { &STATEFUL_SETS } else { &DEPLOYMENTS }, &mut self.rng);
+        let path = Document::path(WORKLOADS[usize::from(is_set)], "default", name);
+        let stored = state.document(&path);
         if let Some(stored) = stored.as_ref().filter(|_| self.rng.random_ratio(1, 4)) {
             self.announce(format_args!("remove {name}"));
             return self.control.remove_document(stored.id, stored.meta.version).await;
         }
         self.announce(format_args!("apply {name}"));
+        for (resource, name, object) in specs::of_stateful_sets(&mut self.rng) {
+            let path = Document::path(resource, "default", name);
+            if is_set && state.document(&path).is_none() {
+                self.control
+                    .put_document(Draft::new(None, path, SecretData(object.to_string().into())).into_document())
+                    .await?;
+            }
+        }
         // Any growing number is a generation.
         let generation = stored.as_ref().map_or(1, |stored| stored.meta.version.0);
-        let content = SecretData(specs::deployment(name, generation, &mut self.rng).to_string().into());
+        let workload = if is_set { specs::stateful_set } else { specs::deployment };
+        let content = SecretData(workload(name, generation, &mut self.rng).to_string().into());
         self.control.put_document(Draft::new(stored.as_deref(), path, content).into_document()).await.map(drop)
     }
 

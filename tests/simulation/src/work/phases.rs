@@ -210,7 +210,8 @@ impl Client {
 
     async fn clear(&mut self) -> Result<(), ControlError> {
         let state = self.control.current_state().await?;
-        for document in state.documents("deployments.apps/") {
+        let resources = specs::WORKLOADS.into_iter().chain([specs::SERVICE_RESOURCE, specs::CLAIM_RESOURCE]);
+        for document in resources.flat_map(|resource| state.documents(&format!("{resource}/"))) {
             self.control.remove_document(document.id, Version(0)).await?;
         }
         for service in state.services().iter().filter(|s| !s.spec.annotations.labels.contains_key(DOCUMENT_LABEL)) {

@@ -29,6 +29,14 @@ pub const WITNESSES: [&str; 3] = ["anywhere", "on-workers", "everywhere"];
 pub const DOOMED: &str = "doomed";
 pub const STACK: &str = "site";
 pub const DEPLOYMENTS: [&str; 2] = ["shop", "blog"];
+/// Several members without data, and one with a claim.
+pub const STATEFUL_SETS: [&str; 2] = ["quorum", "ledger"];
+/// The headless Service of both.
+pub const MEMBERS: &str = "members";
+/// Of the objects that users store.
+pub const WORKLOADS: [&str; 2] = ["deployments.apps", "statefulsets.apps"];
+pub const SERVICE_RESOURCE: &str = "services";
+pub const CLAIM_RESOURCE: &str = "persistentvolumeclaims";
 
 pub fn named<L: Default>(name: &str) -> Annotations<L> {
     Annotations { name: name.to_owned(), ..Annotations::default() }
@@ -174,4 +182,42 @@ pub fn deployment(name: &str, generation: u64, rng: &mut StdRng) -> serde_json::
             "template": {"metadata": {"labels": labels}, "spec": {"containers": [container]}},
         },
     })
+}
+
+/// The name of the StatefulSet of a service.
+pub fn stateful_set_of(service: &str) -> Option<&'static str> {
+    STATEFUL_SETS.into_iter().find(|name| service.strip_prefix("default_").unwrap_or(service) == *name)
+}
+
+pub fn stateful_set(name: &str, generation: u64, rng: &mut StdRng) -> serde_json::Value {
+    let mut set = deployment(name, generation, rng);
+    set["kind"] = json!("StatefulSet");
+    let spec = &mut set["spec"];
+    spec["serviceName"] = json!(MEMBERS);
+    spec["podManagementPolicy"] = json!(pick(&["OrderedReady", "Parallel"], rng));
+    spec["template"]["metadata"]["labels"]["service"] = json!(MEMBERS);
+    if name == STATEFUL_SETS[1] {
+        spec["replicas"] = json!(1);
+        let pod = &mut spec["template"]["spec"];
+        pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+        pod["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    }
+    set
+}
+
+/// What the StatefulSets refer to, each with its resource and name.
+pub fn of_stateful_sets(rng: &mut StdRng) -> [(&'static str, &'static str, serde_json::Value); 2] {
+    let service = json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": {"name": MEMBERS, "namespace": "default"},
+        "spec": {"clusterIP": "None", "selector": {"service": MEMBERS}, "ports": [{"port": 80}]},
+    });
+    let claim = json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {"name": STATEFUL_SETS[1], "namespace": "default", "annotations": protection(rng)},
+        "spec": {"accessModes": ["ReadWriteOnce"]},
+    });
+    [(SERVICE_RESOURCE, MEMBERS, service), (CLAIM_RESOURCE, STATEFUL_SETS[1], claim)]
 }
