@@ -173,7 +173,7 @@ pub fn a_site_is_closed_when_its_authentication_service_is_gone(lab: &Lab) {
     assert!(plan.contains("route.forward-auth: http://shop_sso:80/"), "{plan}");
     wait_for_answers(lab, "http://web.test/");
     let answer = lab.curl("w1", "-i -H Remote-User:forged http://web.test/").expect("it is admitted");
-    assert!(answer.contains("x-frame-options: DENY") && !answer.contains("forged"), "{answer}");
+    assert!(answer.contains("X-Frame-Options: DENY") && !answer.contains("forged"), "{answer}");
 
     lab.docker("m1", "service rm shop_sso").expect("it exists");
     eventually("the site is closed, and the doctor says why", || {

@@ -166,10 +166,21 @@ pub fn to_client<B>(response: &mut Response<B>, cookie: Option<HeaderValue>) {
     // A task's HTTP/1.0 must not end the client's connection.
     *response.version_mut() = Version::HTTP_11;
     let upgrades = response.status() == StatusCode::SWITCHING_PROTOCOLS;
-    let headers = response.headers_mut();
+    let (status, headers) = (response.status(), response.headers_mut());
+    // They describe no content (RFC 9110 sections 8.6 and 15.4.5).
+    if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status) {
+        headers.remove(CONTENT_LENGTH);
+    }
+    if status == StatusCode::NOT_MODIFIED {
+        headers.remove(CONTENT_TYPE);
+    }
     let upgrade = upgrades.then(|| headers.get(UPGRADE).cloned().unwrap_or(HeaderValue::from_static("websocket")));
     remove_hop_by_hop(headers, |_| false);
     allow_upgrade(headers, upgrade);
+    // hyper has checked that repeated lengths are equal, but cannot send them in an answer without a body.
+    if let Some(length) = headers.get_all(CONTENT_LENGTH).iter().nth(1).cloned() {
+        headers.insert(CONTENT_LENGTH, length);
+    }
     headers.entry(SERVER).or_insert_with(|| OWN_NAME.clone());
     if let Some(cookie) = cookie {
         headers.append(SET_COOKIE, cookie);

@@ -37,6 +37,11 @@ impl Host {
         for _ in 0..2 {
             assert_eq!(outcome(&send(node.ports[0], GET).await), 1);
         }
+        // A host that missed an acknowledgement would repeat its answer, and so not be silent.
+        let is_waiting = |socket: &OwnedFd| crate::sys::tcp_counters(socket).unwrap().unacked > 0;
+        while host.0.lock().unwrap().iter().any(is_waiting) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         host.set_deaf(true);
         (node, host)
     }

@@ -189,10 +189,11 @@ async fn the_gateway_differs_from_traefik_only_as_the_manual_says() {
     let mut draw = |of: &Vec<Case>| of.choose(&mut rng).copied().take_if(|_| rng.random_bool(0.6));
     let mut combinations: Vec<Vec<Case>> =
         (0..COMBINATIONS).map(|_| alike.values().filter_map(&mut draw).collect()).collect();
-    // The row `strict-requests`: HTTP/1.0 has no chunks (RFC 9112 section 6.1).
+    // The row `http-1.0` (RFC 9112 section 6.1, RFC 9110 section 7.8).
     combinations.retain(|chosen| {
         let has = |part: &str, text: &str| chosen.iter().any(|case| case.part == part && case.text.contains(text));
-        !(has("version", "1.0") && has("body", "Transfer-Encoding"))
+        let needs_more = has("body", "Transfer-Encoding") || has("header", "Upgrade");
+        !(has("version", "1.0") && needs_more || has("status", "1.0") && has("content", "Transfer-Encoding"))
     });
     let mut faults = Vec::new();
     for chosen in cases.iter().map(|case| vec![*case]).chain(combinations) {
@@ -210,5 +211,5 @@ async fn the_gateway_differs_from_traefik_only_as_the_manual_says() {
     let table = MANUAL.split("\n## ").find(|part| part.starts_with("What differs from Traefik")).unwrap();
     let rows = BTreeSet::from_iter(table.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0)));
     let named = cases.iter().map(|case| case.row).filter(|row| !row.is_empty());
-    assert_eq!(rows, named.chain(["added-headers"]).collect());
+    assert_eq!(rows, named.chain(["added-headers", "http-1.0"]).collect());
 }
