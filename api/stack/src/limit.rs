@@ -12,7 +12,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_backend::ownership::{Claim, Owners};
+use skep_backend::ownership::{Claim, Copies, Owners};
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
 use skep_proto::labels::CONTAINER_NAME_LABEL;
@@ -258,6 +258,9 @@ impl<'a> Scope<'a> {
             spec.routes().iter().try_for_each(|route| self.claim(&Claim::Host(route.host.clone())))?;
             let mut ports = endpoint.iter().flat_map(|endpoint| &endpoint.ports);
             ports.try_for_each(|port| self.claim(&Claim::Port(port.clone())))?;
+            if !self.decides_protection() {
+                Copies::of(&spec).into_iter().try_for_each(|copies| self.claim(&Claim::Copies(copies)))?;
+            }
             storage.iter().try_for_each(|storage| self.storage(storage))?;
             self.task(task)
         };
@@ -392,10 +395,15 @@ impl<'a> Scope<'a> {
             return Ok(());
         }
         self.volume_name(&mount.source)?;
-        if self.limit.approved.is_some() && crate::protection::is_set_by_file(self.state, self.stack) {
+        if self.decides_protection() {
             return Ok(());
         }
         self.claim(&Claim::Protection(mount.source.clone(), labels))
+    }
+
+    /// A repository whose own file has set the stack's protection may also lower it.
+    fn decides_protection(&self) -> bool {
+        self.limit.approved.is_some() && crate::protection::is_set_by_file(self.state, self.stack)
     }
 
     /// Judges each name that the template may become. Any other placeholder than the slot is refused.

@@ -128,6 +128,11 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
         let said = skep(&ci, "apply -f bad.yml --stack shop");
         assert!(said.contains("limited to stacks") && said.contains(refusal), "{keys} {rest}: {said}");
     }
+    let blog = create("blog --stack blog");
+    a_protected_volume_is_not_left_behind(&lab, |file| {
+        write("bad.yml", file);
+        skep(&blog, "apply -f bad.yml --stack blog")
+    });
     shows(&ci, "build -t shop_old-web .", "limited to stacks");
     // The volume of a removed stack, also for a service with the name of the one that had it.
     shows(&admin, "stack rm shop_old", "");
@@ -179,6 +184,18 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     lab.skep("m1", "token rm ci").unwrap();
     shows(&ci, "service ls", "valid token");
     a_removed_token_ends_its_exec(&lab, |words| client(&lab, folder.path(), "SKEP", words, &admin));
+}
+
+fn a_protected_volume_is_not_left_behind(lab: &Lab, apply: impl Fn(&str) -> String) {
+    eventually("the volume is protected", || lab.skep("m1", "volume set blog_data skep.standby=1").map(drop));
+    for (part, changed) in [
+        ("x-route", "deploy: {labels: {skep.volume-policy: empty}}, x-route"),
+        ("x-route", "deploy: {mode: global}, x-route"),
+        ("data: {}", "data: {labels: {skep.per-node: 'true'}}"),
+    ] {
+        let said = apply(&BLOG.replace(part, changed));
+        assert!(said.contains("weakens the protection of the volume blog_data"), "{changed}: {said}");
+    }
 }
 
 /// Each argument runs a command with its token.

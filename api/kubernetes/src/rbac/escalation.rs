@@ -91,7 +91,10 @@ fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
     while let Some((path, value)) = left.pop() {
         let is_of_keys = ["/labels", "/annotations", "/parameters"].iter().any(|end| path.ends_with(end));
         for (key, inner) in value.as_object().into_iter().flatten() {
-            if is_of_keys && key != ENFORCED && RESERVED.iter().any(|prefix| key.starts_with(prefix)) {
+            // A Traefik on Docker's socket reads the labels of all containers. Its keys for Kubernetes have a slash.
+            let is_for_proxy = path.ends_with("/labels") && key.starts_with("traefik.") && !key.contains('/');
+            if is_for_proxy || (is_of_keys && key != ENFORCED && RESERVED.iter().any(|prefix| key.starts_with(prefix)))
+            {
                 found.insert((path.clone(), key.as_str(), text(inner)));
             } else if !is_of_keys && (inner.is_object() || inner.is_array()) {
                 left.push((format!("{path}/{key}"), inner));
@@ -100,4 +103,18 @@ fn reserved(object: &Value) -> BTreeSet<(String, &str, &str)> {
         left.extend(value.as_array().into_iter().flatten().map(|item| (path.clone(), item)));
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_labels_of_traefik_for_docker_are_reserved_and_those_for_kubernetes_are_not() {
+        let labels = json!({"app": "web", "traefik.enable": "true", "traefik.io/name": "a"});
+        let object = json!({"spec": {"template": {"metadata": {"labels": labels}}}});
+        assert_eq!(Vec::from_iter(reserved(&object).into_iter().map(|(_, key, _)| key)), ["traefik.enable"]);
+    }
 }

@@ -1,7 +1,7 @@
 //! What the account of one namespace may take of the cluster's hosts, ports and volumes: what a stack's token may.
 
 use serde_json::Value;
-use skep_backend::ownership::{Claim, Owners};
+use skep_backend::ownership::{Claim, Copies, Owners};
 use skep_proto::command_line::quote;
 use skep_proto::model::route::RouteAddress;
 use skep_proto::model::service::{PortConfig, PublishMode};
@@ -73,6 +73,7 @@ impl Uses {
             let on_host = spec.ports().filter(|port| port.mode == PublishMode::Host);
             uses.others
                 .extend(on_host.map(|port| Claim::Port(PortConfig { name: String::new(), target: 0, ..port.clone() })));
+            uses.others.extend(Copies::of(spec).into_iter().map(Claim::Copies));
             for mount in spec.mounts() {
                 let Some(volume) = mount.local_volume() else { continue };
                 let labels = mount.volume.as_ref().map(|options| options.labels.clone()).unwrap_or_default();

@@ -22,6 +22,7 @@ use skep_proto::model::{Labels, Node};
 
 pub use self::conflicts::{Conflict, conflicts};
 use self::hosts::Hosts;
+pub use self::volumes::Copies;
 use self::volumes::Volumes;
 use crate::state::ClusterState;
 
@@ -38,6 +39,8 @@ pub enum Claim {
     Volume(String),
     /// The labels that a volume gets. Its name may have the placeholder of the slot.
     Protection(String, Labels),
+    /// A service may start on another copy of a volume, which no standby or backup then covers.
+    Copies(Copies),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +72,10 @@ impl<'a> Owners<'a> {
             Claim::Port(port) => why_not_port(port),
             Claim::Volume(name) => self.volumes.is_foreign(name, self.stack).then(|| {
                 (format!("the volume {name}, which belongs to another stack"), Right::new(RightKind::Volume, name))
+            }),
+            Claim::Copies(copies) => self.volumes.left_behind(copies, self.state).map(|volume| {
+                let what = format!("{}: it weakens the protection of the volume {volume}", copies.cause);
+                (what, Right::new(RightKind::Label, &copies.label))
             }),
             Claim::Protection(volume, labels) => {
                 self.volumes.weakening(volume, labels, self.stack, self.state).map(|label| {

@@ -3,14 +3,52 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::labels::STACK_LABEL;
+use skep_proto::labels::{PER_NODE_LABEL, STACK_LABEL, VOLUME_POLICY_LABEL};
 use skep_proto::model::document::Kind;
 use skep_proto::model::protection::{self, Protection};
+use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::storage::{Origin, SLOT, Storage};
-use skep_proto::model::{ClusterVolume, Labels, Service};
+use skep_proto::model::{ClusterVolume, Labels, Service, ServiceSpec};
 
 use crate::state::ClusterState;
+
+/// A setting by which a service does not follow the one copy of a volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Copies {
+    service: String,
+    /// `None` for all that the service has had, also those of its image.
+    volume: Option<String>,
+    pub(super) cause: String,
+    /// As `KEY=VALUE`; an admin approves the setting by it.
+    pub(super) label: String,
+}
+
+impl Copies {
+    pub fn of(spec: &ServiceSpec) -> Vec<Self> {
+        let (service, per_node) = (&spec.annotations.name, format!("{PER_NODE_LABEL}=true"));
+        let new = |volume: Option<&str>, cause: String, label: &str| Self {
+            service: service.clone(),
+            volume: volume.map(str::to_owned),
+            cause,
+            label: label.to_owned(),
+        };
+        let mut all = Vec::new();
+        if spec.may_start_empty() {
+            let label = format!("{VOLUME_POLICY_LABEL}={}", spec.annotations.labels[VOLUME_POLICY_LABEL]);
+            let volumes = spec.mounts().filter_map(|mount| mount.local_volume()).map(Some).chain([None]);
+            all.extend(volumes.map(|volume| new(volume, format!("the label {label}"), &label)));
+        }
+        for (mount, volume) in spec.mounts().filter_map(|mount| Some((mount, mount.local_volume()?))) {
+            if mount.is_per_node() {
+                all.push(new(Some(volume), format!("the label {per_node}"), &per_node));
+            } else if is_spread(spec) && !volume.contains(SLOT) {
+                all.push(new(Some(volume), "tasks on several nodes".into(), &per_node));
+            }
+        }
+        all
+    }
+}
 
 pub(super) struct Volumes {
     /// Each stack with the storage that it declares, or has declared.
@@ -85,6 +123,20 @@ impl Volumes {
                 && with(&changed).is_weaker_than(&now)
         };
         labels.iter().find(weakens).map(|(key, value)| format!("{key}={value}"))
+    }
+
+    /// The volume with an admin's protection that the setting would leave behind, unless the service has it already.
+    pub fn left_behind(&self, copies: &Copies, state: &dyn ClusterState) -> Option<&str> {
+        if state.service_named(&copies.service).is_some_and(|present| Copies::of(&present.spec).contains(copies)) {
+            return None;
+        }
+        let is_meant = |record: &ClusterVolume| match &copies.volume {
+            Some(volume) => is_name_of(volume, record.name()),
+            None => record.users.iter().any(|user| user.service == copies.service),
+        };
+        let mut protected =
+            self.records.iter().filter(|record| record.inherited.is_some() || !record.settings.is_empty());
+        protected.find(|record| is_meant(record)).map(|record| record.name())
     }
 
     /// The labels of each mount of the volume in the stack's services.

@@ -77,7 +77,9 @@ pub async fn change(stack: &str, change: &SettingsChange, client: &Client) -> an
 async fn changed(stack: &str, wanted: &SettingsChange, client: &Client) -> anyhow::Result<Settings> {
     change(stack, wanted, client).await?;
     if !wanted.is_empty() {
-        eprintln!("note: this takes effect with the next commit, or with `skep stack retry {stack}`");
+        eprintln!(
+            "note: for a followed repository, this takes effect with the next commit, or with `skep stack retry {stack}`"
+        );
     }
     Ok(serde_json::from_slice(&client.call(Method::GET, &path(stack), None).await.map_err(explained)?)?)
 }
