@@ -92,10 +92,7 @@ impl NodeServices {
             volumes: volumes.clone(),
             network: network.clone(),
         })
-        .with_defaults(skep_runner::ContainerDefaults {
-            logs: crate::api::tasks::replaces_docker(config).then(|| config.root.join("containers")),
-            ..config.defaults.containers.clone()
-        });
+        .with_defaults(config.defaults.containers.clone());
         let engine = NodeEngine::open(EngineParts {
             runner: runner.clone(),
             cluster: managers.clone(),

@@ -18,8 +18,6 @@ pub struct ContainerDefaults {
     /// `Some(true)` for the node's cgroup namespace, `Some(false)` for a private one; `None` to go by the version of
     /// cgroups.
     pub host_cgroups: Option<bool>,
-    /// The folder that stands for Docker's folder of logs; `None` where Docker runs beside skep.
-    pub logs: Option<std::path::PathBuf>,
 }
 
 impl ContainerDefaults {
@@ -27,11 +25,6 @@ impl ContainerDefaults {
         let missing = |limit: &&Ulimit| !spec.ulimits.iter().any(|own| own.name == limit.name);
         let missing: Vec<Ulimit> = self.ulimits.iter().filter(missing).cloned().collect();
         spec.ulimits.extend(missing);
-        for mount in &mut spec.mounts {
-            if let Some(own) = self.logs.as_ref().and_then(|logs| mount.source_for_logs(logs)) {
-                mount.source = own.display().to_string();
-            }
-        }
         let refuses =
             |option: &String| ["no-new-privileges=false", "no-new-privileges:false"].contains(&option.as_str());
         if self.no_new_privileges && !isolation.security_options.iter().any(refuses) {
@@ -64,7 +57,6 @@ mod tests {
             shm_size: 1 << 20,
             runtime: "crun".into(),
             host_cgroups: Some(false),
-            logs: None,
         };
         let (mut spec, mut isolation) = (ContainerSpec::default(), Isolation::default());
         defaults.apply(&mut spec, &mut isolation);

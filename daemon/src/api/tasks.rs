@@ -35,11 +35,6 @@ pub fn has_docker_socket(config: &Config) -> bool {
         })
 }
 
-/// Whether no Docker runs beside this daemon.
-pub fn replaces_docker(config: &Config) -> bool {
-    serves_docker_socket(config) || !has_docker_socket(config)
-}
-
 /// Whether that socket is this daemon's, with all rights.
 pub fn serves_docker_socket(config: &Config) -> bool {
     let leads_to = |path: &Path, own: &Path| path == own || path.read_link().is_ok_and(|target| target == own);

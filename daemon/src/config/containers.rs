@@ -59,7 +59,6 @@ pub(super) fn read(settings: &Settings, bridge_subnet: Option<IpNet>, problems: 
         mode == "host"
     });
     let containers = ContainerDefaults {
-        logs: None,
         ulimits,
         no_new_privileges: settings.no_new_privileges.unwrap_or(false),
         init: settings.init.unwrap_or(false),

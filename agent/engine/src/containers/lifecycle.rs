@@ -171,7 +171,10 @@ impl Containers {
         index.by_name.retain(|_, other| *other != id);
         index.by_name.insert(name.to_owned(), id);
         let old = entry.record().config.name;
-        entry.update(|r| name.clone_into(&mut r.config.name));
+        entry.update(|record| {
+            name.clone_into(&mut record.config.name);
+            record.config.identity.iter_mut().for_each(|identity| name.clone_into(&mut identity.name));
+        });
         drop(index);
         self.publish(id, EventKind::Rename { old });
         Ok(())

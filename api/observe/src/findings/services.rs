@@ -13,7 +13,9 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{Availability, Task, TaskState, Timestamp};
 
 use super::failure::{is_stuck, summary};
-use super::{Outputs, about_service, dependencies, in_place, members, outage, placement, restarts, routes, volumes, workloads};
+use super::{
+    Outputs, about_service, dependencies, in_place, members, outage, placement, restarts, routes, volumes, workloads,
+};
 use crate::overview::{Condition, Overview, ServiceOverview, is_live};
 use skep_proto::quantity::count;
 

@@ -42,7 +42,7 @@ pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: 
     if let Some(spec) = after {
         of_ports(&mut review, spec, before, state);
         of_allowances(&mut review, spec, before, state);
-        let surprises = |spec| [surprises(spec), docker_host::surprises(spec, state.nodes().len())].concat();
+        let surprises = |spec| [surprises(spec), docker_host::surprises(spec)].concat();
         let known = before.map(surprises).unwrap_or_default();
         review.warnings.extend(before.and_then(|before| stale_identity(before, spec)));
         let added = surprises(spec).into_iter().filter(|text| !known.contains(text));
@@ -106,12 +106,12 @@ fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
 /// A container keeps the identity with which it was created.
 fn stale_identity(before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
     let differs = |label: &&str| before.annotations.labels.get(*label) != after.annotations.labels.get(*label);
-    let is_stale = after.task.restarts_in_place && before.task == after.task;
+    let is_stale = after.task.restarts_in_place && before.task.containers == after.task.containers;
     let name = &after.annotations.name;
     (is_stale && [CONTAINER_NAME_LABEL, EXPOSE_LABEL].iter().any(differs)).then(|| {
         format!(
-            "service {name}: inspections show a new `expose` or `container_name` only for new containers: `skep service \
-             update --force {name}` replaces them"
+            "service {name}: its containers keep their `expose` and `container_name` until they are replaced: `skep service \
+             update --force {name}` does that"
         )
     })
 }
