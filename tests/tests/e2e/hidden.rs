@@ -132,7 +132,7 @@ fn plant_with_docker(lab: &Lab) {
     );
     // Its task's error quotes the value.
     docker(
-        "service create -d --name refused --restart-condition none --log-opt max-size=planted-refused busybox:test",
+        "service create -d --name refused --restart-condition none --log-driver local --log-opt max-size=planted-refused busybox:test true",
         &[],
     );
     eventually("the refusal", || {

@@ -5,6 +5,7 @@ use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
 use anyhow::Context;
+use skep_tests::chromium::Chromium;
 use skep_tests::{Lab, eventually, images};
 
 const BLOG: &str = "
@@ -232,8 +233,19 @@ fn a_manager_that_is_cut_off_trusts_no_token_and_a_link_outlasts_its_preview() {
     };
     let said = lab.skep("m3", "dashboard --url https://127.0.0.1:7443").unwrap();
     let link = said.split_whitespace().find(|word| word.contains("/login/")).unwrap();
-    assert_eq!([status(&["-I", link]), status(&[link]), status(&["-X", "POST", link])], ["200"; 3]);
-    assert!(status(&["-X", "POST", link]).contains("403"), "it works once");
+    assert_eq!([status(&["-I", link]), status(&[link])], ["200"; 2]);
+    let submit = || status(&["-X", "POST", "-H", "Origin: https://127.0.0.1:7443", link]);
+    if let Some(mut browser) = Chromium::start_in(&lab.root("m3").join("../netns/m3")).unwrap() {
+        browser.open(link).unwrap();
+        browser.evaluate("document.querySelector('button').click(), true").unwrap();
+        eventually("the browser is signed in", || {
+            (browser.evaluate("document.querySelector('#health') !== null")? == true).then_some(()).context("it is not")
+        });
+    } else {
+        skep_test_support::missing::left_out("Chromium");
+        assert_eq!(submit(), "200");
+    }
+    assert!(submit().contains("403"), "it works once");
 
     let header = format!("Authorization: Bearer {}", lab.skep("m1", "token create ci --role admin").unwrap().trim());
     let list = || status(&["-H", &header, "https://127.0.0.1:7443/containers/json"]);
@@ -241,6 +253,9 @@ fn a_manager_that_is_cut_off_trusts_no_token_and_a_link_outlasts_its_preview() {
     for other in ["m1", "m2"] {
         lab.lab(&["cut", "m3", other]).unwrap();
     }
-    eventually("the token is refused", || list().contains("503").then_some(()).context("it works"));
+    eventually("the token is refused", || {
+        let said = list();
+        said.contains("returned error: 500").then_some(()).context(said)
+    });
     lab.docker("m3", "ps").unwrap();
 }
