@@ -97,5 +97,7 @@ skep config rm note
 skep image prune --all --force
 says MII skep swarm ca --rotate -q
 refused 'not locked' skep swarm unlock <<<SWMKEY-1-none
+says w1 skep node update --label-add trial=1 w1
+says w1 skep node update --label-rm trial w1
 skep node promote w1
 exit $status
