@@ -139,6 +139,7 @@ fn post(stream: &mut BufReader<TcpStream>, host: &str) -> anyhow::Result<bool> {
         ensure!(stream.read_line(&mut head).context("reading the answer")? > 0, "the connection was closed");
     }
     ensure!(head.starts_with("HTTP/1.1 200"), "an answer of {head:?}");
+    let head = head.to_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).context("no length")?;
     stream.read_exact(&mut vec![0; length.parse()?]).context("reading the body")?;
     Ok(!head.contains("connection: close"))

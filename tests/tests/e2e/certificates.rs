@@ -164,7 +164,7 @@ fn local_names_get_the_clusters_certificate_and_a_secret_replaces_it() {
     served(&lab, &["m1", "w1"], "shop.test", &root);
     let trusting = format!("--cacert {}", root.display());
     let answer = lab.curl("w1", &format!("{trusting} -L -w %{{http_version}} http://shop.test/")).expect("it answers");
-    assert!(answer.contains("x-forwarded-proto: https") && answer.ends_with('2'), "{answer}");
+    assert!(answer.contains("X-Forwarded-Proto: https") && answer.ends_with('2'), "{answer}");
 
     let own = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).expect("a key can be made");
     lab.docker_with_input("m1", "secret create half -", &own.cert.pem()).expect("it is created");

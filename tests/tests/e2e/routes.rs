@@ -32,7 +32,7 @@ fn the_gateway_runs_without_privileges_while_there_is_a_route() {
     run("service update -d --route http://web.test web");
     wait_for_answers(&lab, "http://web.test/");
     let answer = lab.curl("w1", "http://web.test/?token=secret").expect("it answers");
-    assert!(answer.contains(&format!("x-forwarded-for: {}\n", lab.gateway())), "{answer}");
+    assert!(answer.contains(&format!("X-Forwarded-For: {}\n", lab.gateway())), "{answer}");
     let [pid] = gateways(&lab, "w1")[..] else { panic!("there is one process") };
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     assert!(["Uid:\t65533\t", "CapPrm:\t0000000000000000", "NoNewPrivs:\t1"].iter().all(|line| status.contains(line)));
@@ -121,7 +121,7 @@ fn no_post_is_lost_in_updates_drains_kills_and_an_upgrade() {
 
 /// It answers each connection with a page, or with the handshake of a WebSocket and one message (RFC 6455).
 const WEBSOCKET: &str = r#"
-while read -r name value && [ ${#name} -gt 1 ]; do [ "$name" != sec-websocket-key: ] || key=${value%?}; done
+while read -r name value && [ ${#name} -gt 1 ]; do [ "$name" != Sec-WebSocket-Key: ] || key=${value%?}; done
 [ -n "$key" ] || exec printf 'HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n<link rel=icon href=data:,>shop'
 accept=$(printf %s "${key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11" | sha1sum | cut -c-40 | xxd -r -p | base64)
 printf 'HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n'
