@@ -26,3 +26,6 @@ pub fn family<'a>(
         Some((if rest.is_empty() { rest } else { rest.strip_prefix('.')? }, value.as_str()))
     })
 }
+
+/// Labels of other programs that have an effect outside their object. The table of settings decides about skep's own.
+pub const FOREIGN_PREFIXES: [&str; 2] = ["com.docker.", "traefik."];

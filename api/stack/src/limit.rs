@@ -33,8 +33,6 @@ const TMPFS_OPTIONS: [&str; 10] = ["exec", "noexec", "nosuid", "nodev", "ro", "r
 const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE FSETID FOWNER MKNOD NET_RAW SETGID SETUID SETFCAP SETPCAP \
                             NET_BIND_SERVICE SYS_CHROOT KILL AUDIT_WRITE";
 const LOG_SIZES: [&str; 3] = ["max-size", "max-file", "compress"];
-/// Labels of other programs that have an effect outside their object. The table of settings decides about skep's own.
-const RESERVED: [&str; 2] = ["com.docker.", "traefik."];
 
 const SLOT: &str = "{{.Task.Slot}}";
 
@@ -203,7 +201,8 @@ impl<'a> Scope<'a> {
     fn labels(&self, labels: &Labels) -> Verdict {
         labels.iter().try_for_each(|(key, value)| {
             let lower = key.to_lowercase();
-            let is_reserved = settings::is_reserved(&lower) || RESERVED.iter().any(|prefix| lower.starts_with(prefix));
+            let is_reserved = settings::is_reserved(&lower)
+                || skep_proto::labels::FOREIGN_PREFIXES.iter().any(|prefix| lower.starts_with(prefix));
             let is_own = (key == STACK_LABEL && value == self.stack) || key == IMAGE_LABEL;
             let verdict = unless(
                 !is_reserved || is_own || settings::find(key).is_some_and(Setting::is_for_limited_tokens),

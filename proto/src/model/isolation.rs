@@ -28,7 +28,7 @@ pub const READONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/p
 /// Deviations from the default isolation. Fields missing in older records have their defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(clippy::struct_excessive_bools)] // Each is one of Docker's flags.
+#[allow(clippy::struct_excessive_bools)] // Most are flags of Docker.
 pub struct Isolation {
     /// Use the node's PID namespace (`--pid host`).
     pub host_pid: bool,
@@ -42,6 +42,9 @@ pub struct Isolation {
     pub shareable_ipc: bool,
     /// Do not mount `/dev/shm` (`--ipc none`).
     pub no_shm: bool,
+    /// The container does not inherit those labels of its image that have an effect outside of it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub distrusts_image: bool,
     /// Use the node's UTS namespace, with its host name (`--uts host`).
     pub host_uts: bool,
     /// NIS domain name; also part of the host name (`--domainname`).

@@ -116,9 +116,11 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     let applied = skep(&ci, "apply -f shop.yml --stack shop");
     assert_eq!(skep(&ci, "service ls --format {{.Name}},{{.Replicas}}"), "shop_web,1/1\n", "{applied}");
     logs("one\nopens\n");
-    write("Dockerfile", "FROM busybox:test\nRUN echo two >/version");
+    write("Dockerfile", "FROM busybox:test\nRUN echo two >/version\nLABEL traefik.enable=true own=kept");
     skep(&ci, "apply -f shop.yml --stack shop");
     logs("two\nopens\n");
+    let labels = lab.docker("m1", "ps --filter label=own=kept --format {{.Labels}}").unwrap();
+    assert!(labels.contains("own=kept") && !labels.contains("traefik"), "a proxy would follow its image: {labels}");
     let rolled_back = skep(&ci, "stack rollback shop");
     assert_eq!(skep(&admin, "service exec shop_web cat /version"), "one\n", "{rolled_back}");
     shows(&ci, "stack ps shop", "Running");

@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use skep_proto::labels::FOREIGN_PREFIXES;
 use skep_proto::model::container::Ulimit;
 use skep_proto::model::engine::{ContainerConfig, EtcFiles, ImageConfig, ResolvedMount, ResolvedProcess};
 use skep_proto::model::isolation::{MASKED_PATHS, READONLY_PATHS};
+use skep_proto::settings;
 use skep_shim::protocol::RLIMITS;
 
 pub use super::capabilities::capabilities;
@@ -110,6 +112,10 @@ pub fn resolve_process(config: &ContainerConfig, image: &ImageConfig) -> Result<
     let mut words = entrypoint.iter().chain(&command).cloned();
     let path = words.next().ok_or(SpecError::NoCommand)?;
     let mut labels = image.labels.clone();
+    if config.isolation.distrusts_image {
+        let is_foreign = |key: &str| FOREIGN_PREFIXES.iter().any(|prefix| key.to_ascii_lowercase().starts_with(prefix));
+        labels.retain(|key, _| !is_foreign(key) && !settings::PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
+    }
     labels.extend(spec.labels.clone());
     let stop_signal = [&spec.stop_signal, &image.stop_signal].into_iter().find(|s| !s.is_empty());
     Ok(ResolvedProcess {

@@ -47,7 +47,9 @@ impl Scope<'_> {
     /// The value of one of skep's labels may name any object, so it is a part of the right.
     pub(super) fn or_label_right(&self, key: &str, value: &str, verdict: Verdict) -> Verdict {
         match key {
-            _ if key.starts_with("traefik.") => self.or_right(Kind::Label, "traefik.*", verdict),
+            _ if key.starts_with("traefik.") => {
+                self.or_right(Kind::Label, skep_backend::ownership::PROXY_LABELS, verdict)
+            }
             _ if [STACK_LABEL, REVISION_LABEL].contains(&key) || is_template(value) => verdict,
             _ => self.or_right(Kind::Label, &format!("{key}={value}"), verdict),
         }

@@ -68,6 +68,10 @@ pub trait ClusterView: Send + Sync {
     fn recorded_volumes(&self, _handle: u32) -> Vec<String> {
         Vec::new()
     }
+    /// Whether a token or a repository deploys the service's stack, without an admin's approval of labels for a proxy.
+    fn has_holder(&self, _service: ServiceId) -> bool {
+        false
+    }
     /// What a node has to do about volumes.
     fn volumes_of(&self, _node: NodeId) -> VolumeOrders {
         VolumeOrders::default()

@@ -2,12 +2,18 @@
 
 use std::sync::Arc;
 
+use skep_cluster::ownership::{PROXY_LABELS, stacks_held_by};
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::document;
 use skep_proto::model::document::Kind as DocumentKind;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::follow::Follow;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
+use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::transfer::VolumeOrders;
@@ -84,6 +90,19 @@ impl ClusterView for State {
             .into_iter()
             .chain(crate::volumes::stack_storage::project_directory(self, row))
             .collect()
+    }
+
+    fn has_holder(&self, service: ServiceId) -> bool {
+        let service = Self::services(self).get(service);
+        let Some(stack) = service.and_then(|own| own.spec.annotations.labels.get(STACK_LABEL)) else { return false };
+        let (documents, right) = (self.documents(), Right::new(RightKind::Label, PROXY_LABELS));
+        let is_approved = || {
+            let stored = documents.named(&Stack::path(stack)).and_then(|stored| stored.read::<Stack>().ok());
+            stored.is_some_and(|stored| right.is_in(&stored.rights))
+        };
+        let tokens = documents.named_with_prefix(document::Kind::Token.resource());
+        let mut holders = tokens.chain(documents.named(&Follow::path(stack)));
+        holders.any(|holder| stacks_held_by(holder).contains(stack)) && !is_approved()
     }
 
     fn volumes_of(&self, node: NodeId) -> VolumeOrders {

@@ -42,7 +42,19 @@ record!(GatewayReport { sequence, busy, routes });
 record!(SpecKey { service, version });
 record!(AssignedSpec { key, service_name, service_labels, task, ports });
 record!(AssignedFile { id, content });
-record!(AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited, owns_names });
+record!(AssignedTask {
+    id,
+    spec,
+    slot,
+    desired,
+    observed,
+    attachments,
+    pod,
+    recorded_volumes,
+    awaited,
+    owns_names,
+    has_holder
+});
 record!(AwaitedPorts { ports, timeout, published, pages });
 
 impl From<&AgentMessage> for wire::AgentMessage {
