@@ -395,7 +395,8 @@ fn run(cluster: &mut Cluster, act: &Act) {
         Act::Other(kind, name) => cluster.put(workload(kind, name)),
         Act::Secret(name, value) => cluster.put(secret(name, &value.to_string())),
         Act::Remove(kind, name) => cluster.remove(kind, name),
-        Act::Scale(name, replicas) if cluster.service(&service(name)).is_some() => {
+        // Admission lets no client change the mode of a job.
+        Act::Scale(name, replicas) if cluster.service(&service(name)).is_some_and(|one| !one.spec.mode.is_job()) => {
             cluster.update(&service(name), |spec| spec.mode = ServiceMode::Replicated { replicas: *replicas });
         }
         Act::Crash(name) if cluster.service(&service(name)).is_some() => cluster.crash(&service(name)),
