@@ -102,14 +102,15 @@ impl Cluster {
             .update_service(self.service(name).expect("it exists").id, |service| service.endpoint.ports.push(port));
     }
 
-    /// Plans and executes until the plan is empty; returns the number of steps.
+    /// Plans `shop` and its neighbour `team`, and executes until the plans are empty; returns the number of steps.
     pub fn settle(&mut self) -> usize {
         let mut count = 0;
         for _ in 0..20 {
             self.core.settle();
             let world = self.world();
             let collected = Vec::from_iter(Collector::default().collect(&world, self.core.now).steps.into_values());
-            let steps = if collected.is_empty() { plan(&Inputs::of(&world, "shop")).steps } else { collected };
+            let planned = || ["shop", "team"].into_iter().flat_map(|name| plan(&Inputs::of(&world, name)).steps);
+            let steps = if collected.is_empty() { planned().collect() } else { collected };
             if steps.is_empty() {
                 return count;
             }

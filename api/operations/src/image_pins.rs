@@ -18,7 +18,7 @@ use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec, Timestamp};
-use skep_proto::reference::{self, is_builtin};
+use skep_proto::reference::{self, full_image, is_builtin};
 
 use crate::Backend;
 
@@ -155,7 +155,10 @@ impl Backend {
         for (at, found) in all_found {
             let image = &mut spec.task.containers[at].image;
             let Ok(Ok(found)) = found else {
-                warnings.push(warning(image));
+                match self.running_local_image(image) {
+                    Some(pinned) => *image = pinned,
+                    None => warnings.push(warning(image)),
+                }
                 continue;
             };
             *image = with_digest(image, &found.digest);
@@ -168,6 +171,17 @@ impl Backend {
             }
         }
         warnings
+    }
+
+    /// The image of no registry that a service runs under this tag. A second copy and a restored one have only a digest,
+    /// so the tag is lost with the node that has built it.
+    fn running_local_image(&self, tag: &str) -> Option<String> {
+        let state = self.control().ok()?.state();
+        let (local, mut services) = (state.local_images().ok()?.images, state.services());
+        services.sort_by_key(|service| std::cmp::Reverse(service.meta.version));
+        let has_tag = |image: &str| image.split_once('@').is_some_and(|(own, _)| full_image(own) == full_image(tag));
+        let mut images = services.iter().flat_map(|service| service.spec.task.images());
+        images.find(|image| has_tag(image) && local.contains_key(*image)).map(str::to_owned)
     }
 
     /// See [`Logins::for_image`](skep_proto::model::registry_auth::Logins::for_image).

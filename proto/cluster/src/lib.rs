@@ -4,6 +4,7 @@
 pub mod admission;
 mod error;
 pub mod exposure;
+pub mod namespace_objects;
 pub mod ownership;
 pub mod protection;
 pub mod release;

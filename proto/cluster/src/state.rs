@@ -93,10 +93,7 @@ pub trait ClusterState: Send + Sync + 'static {
     /// # Errors
     /// [`Unreadable`].
     fn policy(&self, stack: &str) -> Result<Option<Policy>, Unreadable> {
-        Policy::in_force(
-            self.document(&Stack::path(stack)).as_deref(),
-            self.document(&Policy::default_path()).as_deref(),
-        )
+        Policy::in_force(stack, |path| self.document(path))
     }
     /// # Errors
     /// [`Unreadable`].

@@ -69,6 +69,14 @@ pub struct BackupHistory {
     pub lineage: String,
     /// Where a volume's backups go unless a label or a request names a target. Stored since cluster version 13.
     pub target: String,
+    /// When a backup or a snapshot last replaced the volume's data; 0 for never. Stored since cluster version 17.
+    #[serde(default, skip_serializing_if = "is_never")]
+    pub restored_at: Timestamp,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_never(at: &Timestamp) -> bool {
+    at.0 == 0
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

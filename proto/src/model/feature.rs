@@ -99,6 +99,8 @@ pub enum Feature {
     Members,
     /// Tasks stay when only the order of their mounts changes.
     MountOrder,
+    /// Recovery points have the objects of a namespace, and a volume remembers its last restore.
+    NamespacePoints,
 }
 
 impl Feature {
@@ -141,6 +143,7 @@ impl Feature {
             | Self::Members
             | Self::MeasuredLoss
             | Self::Reboots
+            | Self::NamespacePoints
             | Self::MountOrder => 17,
         }
     }

@@ -113,6 +113,11 @@ impl ServiceSpec {
         self.annotations.labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| [EMPTY, MOVE].contains(&policy.as_str()))
     }
 
+    /// Whether it was made from a stored object of the Kubernetes API.
+    pub fn is_of_kubectl(&self) -> bool {
+        self.annotations.labels.contains_key(crate::labels::DOCUMENT_LABEL)
+    }
+
     /// Leaves the data where `present` has it. Returns the relative paths that this spec had as binds, and that have
     /// become something else.
     pub fn inherit_storage(&mut self, present: &Self, rewrite: Rewrite) -> Vec<String> {

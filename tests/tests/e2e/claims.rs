@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 use skep_tests::dashboard::Visitor;
-use skep_tests::{Lab, eventually, images};
+use skep_tests::{Lab, eventually, images, shared_folder};
 
 use crate::kubectl::Kubectl;
 
@@ -101,6 +101,43 @@ fn claims_are_backed_up_and_their_data_does_not_come_back_unasked() {
     a_class_and_annotations_protect_a_claim(&cluster);
     a_new_claim_is_empty_unless_it_names_a_volume_or_a_backup(&cluster);
     claims_of_members_stay_until_they_are_deleted(&cluster);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_protected_namespace_returns_on_a_new_cluster() {
+    let (lab, disk) = (Lab::up(1, 1, &[]), shared_folder());
+    let target = format!("backup-target add disk node://m1{}", disk.path().display());
+    images::load_busybox(&lab);
+    let cluster = Cluster { lab: &lab, kubectl: Kubectl::new(&lab, "m1", "admin") };
+    cluster.kubectl.run("create secret generic db --from-literal password=kept").unwrap();
+    cluster.apply(SET);
+    cluster.start("", "");
+    for pod in ["db-0", "db-1", "deployment/app"] {
+        cluster.note(pod, &format!("echo {pod} >note"));
+    }
+    // A claim without a pod is saved too.
+    cluster.delete("deployment app", "app");
+    std::fs::write(disk.path().join("password"), lab.skep("m1", &target).unwrap()).unwrap();
+    let table = lab.skep("m1", "stack protect default --max-pause 1m").unwrap();
+    assert!(table.matches("takes over").count() == 3 && table.contains("The last backup is"), "{table}");
+    drop(cluster);
+    drop(lab);
+
+    let lab = Lab::up(1, 0, &[]);
+    lab.skep("m1", &format!("{target} --password-file {}/password", disk.path().display())).unwrap();
+    let cluster = Cluster { lab: &lab, kubectl: Kubectl::new(&lab, "m1", "admin") };
+    cluster.apply(&SET.replace("busybox:test", "skep/whoami").replace(r#"args: [sleep, "1000"], "#, ""));
+    let doctor = || Ok::<_, anyhow::Error>(String::from_utf8(lab.skep_command("m1", "doctor").output()?.stdout)?);
+    cluster.wait_for(&["empty storage beside earlier backups: own-db-0, own-db-1"], doctor);
+    lab.skep("m1", "stack restore default --yes").unwrap();
+    // The image has returned without its tag.
+    cluster.apply(APP);
+    for pod in ["db-0", "db-1", "deployment/app"] {
+        assert_eq!(cluster.note(pod, "true"), pod);
+    }
+    assert_eq!(cluster.kubectl.run("get secret db -o jsonpath={.data.password}").unwrap(), "a2VwdA==");
+    assert!(!doctor().unwrap().contains("EmptyBesideBackups"));
 }
 
 fn a_class_and_annotations_protect_a_claim(cluster: &Cluster<'_>) {

@@ -9,6 +9,7 @@ use skep_manifest::kube::objects::{self, Read};
 use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::namespace::Namespace;
+use skep_proto::model::stack::points::Interruption;
 use skep_proto::model::{Document, Service};
 
 use super::manifest::Manifest;
@@ -20,7 +21,7 @@ use crate::view::origin::Origin;
 use crate::view::revision;
 
 /// The Secret type of Helm releases, which no pod uses.
-const HELM_RELEASE: &str = "helm.sh/release.v1";
+pub const HELM_RELEASE: &str = "helm.sh/release.v1";
 /// The kinds outside of namespaces that claims refer to.
 const SHARED: [&str; 2] = ["StorageClass", "PersistentVolume"];
 
@@ -39,6 +40,8 @@ pub struct Inputs<'a> {
     pub record: Option<Arc<Document>>,
     /// See [`World::generations`].
     pub generations: BTreeMap<String, u32>,
+    /// What a restore of the namespace asks for.
+    pub interruption: Interruption,
     /// A document that the plan depends on. The other fields are then incomplete.
     pub unreadable: Option<Unreadable>,
 }
@@ -85,6 +88,7 @@ impl<'a> Inputs<'a> {
         Self {
             services: services.filter(|(_, origin)| origin.namespace == namespace).collect(),
             record,
+            interruption: world.0.points(namespace).ok().and_then(|points| points.interruption).unwrap_or_default(),
             unreadable: unreadable.or_else(|| generations.as_ref().err().cloned()),
             generations: generations.unwrap_or_default(),
             world,

@@ -12,6 +12,7 @@ mod expiry;
 mod files;
 mod handover;
 mod inputs;
+mod interruption;
 mod known;
 mod manifest;
 mod names;
@@ -35,6 +36,7 @@ use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_plan::version_of;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
+use skep_proto::model::stack::points::Points;
 use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
 
 use files::CONTENT_LABEL;
@@ -42,7 +44,7 @@ use plan::NETWORK_LABEL;
 use skep_proto::model::feature::Feature;
 
 pub use applied::Applied;
-pub use inputs::{Inputs, read_shared};
+pub use inputs::{HELM_RELEASE, Inputs, read_shared};
 pub use plan::{plan, released};
 pub use revisions::missing as missing_revision;
 pub use skep_backend::stacks::Step;
@@ -158,6 +160,9 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     for (namespace, fingerprint) in stack::fingerprints(world) {
         add(&namespace, 0, fingerprint);
         planned.insert(namespace);
+    }
+    for document in world.0.documents(&Kind::Points.prefix()) {
+        add(document.namespace(), 0, digest(&document.read::<Points>().ok().and_then(|points| points.interruption)));
     }
     // They outlive their namespace.
     for record in world.0.documents(&Kind::Claim.prefix()) {

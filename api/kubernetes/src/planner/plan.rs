@@ -38,6 +38,10 @@ pub fn plan(inputs: &Inputs<'_>) -> Plan {
         plan.end(inputs);
         return plan;
     }
+    if inputs.interruption.is_stopped {
+        plan.stop(inputs);
+        return plan;
+    }
     if let Some(unreadable) = &inputs.unreadable {
         // Without it, a plan could drop a policy or give a claim another volume. What runs stays as it is.
         for (document, manifest) in inputs.manifests.iter().filter(|(_, manifest)| manifest.kind.is_workload()) {
@@ -146,6 +150,7 @@ impl Plan {
         let has_revisions = hash.is_some();
         spec.annotations.labels.extend(hash.map(|hash| (revision::TEMPLATE_LABEL.to_owned(), hash)));
         let Some(present) = present else {
+            inputs.pin_restored_images(&mut spec);
             self.steps.push(Step::CreateService(spec));
             return true;
         };

@@ -30,8 +30,13 @@ pub fn check(
         Err(Refusal::forbidden(format!("{} {name:?} is forbidden: user {:?} {why}", kind.resource(), account.user())))
     };
     let (before, after) = (live.map(reserved).unwrap_or_default(), reserved(object));
-    if let Some((_, key, _)) = after.difference(&before).next() {
-        return forbidden(format!("cannot set {key}: that needs a kubeconfig with the role admin"));
+    let everything = Access { verb: "*", group: "*", resource: "*", ..Access::default() };
+    if let Some((_, key, _)) = after.difference(&before).next()
+        && !account.may(world, &everything)
+    {
+        return forbidden(format!(
+            "cannot set {key}: that needs the role admin, or a ClusterRoleBinding to cluster-admin"
+        ));
     }
     let namespace = if kind.namespaced { namespace } else { "" };
     let may = |verb, resource, name| account.may(world, &Access { verb, group: GROUP, resource, name, namespace });

@@ -45,7 +45,8 @@ impl World {
         let (namespace, name) = (claim.namespace(), claim.name());
         let (path, record) = (Kind::Claim.path(namespace, name), self.claim_record(namespace, name).ok()?);
         let generation = chosen(claim, object).or_else(|| self.generation(namespace, name).ok())?;
-        let wanted = ClaimRecord { claim: claim.id.to_string(), highest: record.highest.max(generation) };
+        let volume = claim_volume(namespace, namespace, name, generation);
+        let wanted = ClaimRecord { claim: claim.id.to_string(), highest: record.highest.max(generation), volume };
         (wanted != record).then(|| Draft::new(self.0.document(&path).as_deref(), path, wanted.content()))
     }
 

@@ -33,6 +33,17 @@ impl World {
         self.docker_service(kind, namespace, name).map(|(service, origin)| self.of_docker(&service, &origin))
     }
 
+    /// Whether the document is a Job or a pod that has succeeded or failed for good.
+    pub fn has_finished(&self, document: &Document) -> bool {
+        let Some(kind) = crate::kinds::of(document).filter(|kind| matches!(kind.kind, "Job" | "Pod")) else {
+            return false;
+        };
+        let status = self.show(kind, document)["status"].take();
+        let is_end = |value: &Value| matches!(value.as_str(), Some("Complete" | "Succeeded" | "Failed"));
+        is_end(&status["phase"])
+            || status["conditions"].as_array().into_iter().flatten().any(|one| is_end(&one["type"]))
+    }
+
     /// The service of docker that is shown as this workload.
     pub fn docker_service(
         &self,

@@ -4,8 +4,10 @@ mod claims;
 mod concepts;
 mod custom;
 mod deletion;
+mod neighbours;
 mod objects;
 mod pods;
+mod recovery;
 mod services;
 mod webhooks;
 
@@ -28,6 +30,7 @@ use super::{Answer, answer};
 use crate::custom::Definitions;
 use crate::kinds::{Class, DEFINITION, KINDS, Kind, known};
 use crate::planner::Step;
+use crate::rbac::Account;
 use crate::refusal::Refusal;
 use crate::request::{Call, Target};
 use crate::testing::{Cluster, Unreachable};
@@ -83,6 +86,16 @@ async fn send(
     uri: &str,
     body: &Value,
 ) -> Result<(Answer, Vec<Write>), Refusal> {
+    send_as(cluster, (role, None), method, uri, body).await
+}
+
+async fn send_as(
+    cluster: &Cluster,
+    (role, account): (Role, Option<Account>),
+    method: &str,
+    uri: &str,
+    body: &Value,
+) -> Result<(Answer, Vec<Write>), Refusal> {
     let (method, media_type) = method.split_once(' ').unwrap_or((method, "application/json"));
     let request = http::Request::builder().method(method).uri(uri).header("content-type", media_type);
     let user = Token { name: "test".into(), role, created: Timestamp(0), expires: None, stacks: Vec::new() };
@@ -91,6 +104,11 @@ async fn send(
     let target = Target::read(&call.path).or_else(custom).ok_or_else(|| Refusal::bad("no such path"))?;
     let verb = target.verb(&call.method)?;
     crate::review::authorize(&call.user, verb, &target)?;
+    if let Some(account) = &account {
+        let access = crate::review::of_objects(verb, &target, target.kind.plural(), (false, ""));
+        account.authorize(&cluster.world(), &access)?;
+    }
+    call.account = account;
     let recorder = Recorder { cluster: Mutex::new(cluster.clone()), writes: Mutex::default() };
     let answer = answer(&recorder, &mut call, verb, &target).await;
     let writes = recorder.writes.into_inner().expect("no test panics with it");
@@ -101,6 +119,11 @@ async fn send(
 /// Sends a request, and stores what it writes.
 async fn store(cluster: &mut Cluster, role: Role, method: &str, uri: &str, body: &Value) -> Answer {
     let (answer, writes) = send(cluster, role, method, uri, body).await.expect("it is accepted");
+    commit(cluster, writes);
+    answer
+}
+
+fn commit(cluster: &mut Cluster, writes: Vec<Write>) {
     for write in writes {
         match write {
             Write::Put(document) => cluster.apply(put(&document)),
@@ -110,7 +133,6 @@ async fn store(cluster: &mut Cluster, role: Role, method: &str, uri: &str, body:
         }
     }
     cluster.settle();
-    answer
 }
 
 const APPLY: &str = "PATCH application/apply-patch+yaml";

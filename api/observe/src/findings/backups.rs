@@ -5,16 +5,18 @@ mod tests;
 
 use std::time::Duration;
 
-use skep_backend::exposure::Exposure;
+use skep_backend::exposure::{Exposure, declines};
 use skep_proto::command_line::quote;
+use skep_proto::labels::BACKUP_LABEL;
 use skep_proto::model::backup::{BackupHistory, StateBackups};
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::schedule::Times;
+use skep_proto::model::stack::storage::is_name_of;
 use skep_proto::model::{ClusterVolume, Timestamp};
 use skep_proto::quantity::count;
 
-use super::volume_topic;
+use super::{about_volume, volume_topic};
 use crate::overview::Overview;
 
 /// A run takes time, is tried three times, and comes an hour later when clocks are set back.
@@ -61,7 +63,35 @@ pub fn of_volume(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let verify = Advice::command("Verify all backups again", format!("skep volume backup verify {volume}"));
     let damaged =
         source.damaged(verify).map(|finding| Finding { topic: volume_topic(record.name(), "damage"), ..finding });
-    missed.into_iter().chain(damaged).chain(source.incomplete(volume_topic(record.name(), "dump"))).collect()
+    let incomplete = source.incomplete(volume_topic(record.name(), "dump"));
+    missed.into_iter().chain(damaged).chain(incomplete).chain(ended(overview, record, history)).collect()
+}
+
+/// A manifest or a chart ends a schedule by leaving out an annotation, and nobody is asked.
+fn ended(overview: &Overview, record: &ClusterVolume, history: &BackupHistory) -> Option<Finding> {
+    let had_schedule = history.decided_at.0 > 0 && history.scheduled_since.0 == 0;
+    if !had_schedule || record.inherited.is_some() || declines(record) || !record.protection().schedule.is_empty() {
+        return None;
+    }
+    let user = overview.services.iter().find(|service| {
+        record.users.iter().any(|user| user.service == service.name())
+            && service.service.spec.mounts().any(|mount| is_name_of(&mount.source, record.name()))
+    })?;
+    let set = |value| format!("skep volume set {} {BACKUP_LABEL}={value}", quote(record.name()));
+    let resume = match user.stack() {
+        "" => Advice::command("Back it up daily", set("@daily")),
+        stack => {
+            Advice::command("Back up its stack, whatever its files say", format!("skep stack protect {}", quote(stack)))
+        }
+    };
+    Some(Finding {
+        outcome: Outcome::Warning,
+        problem: format!("The scheduled backups of the volume {} have ended", record.name()),
+        cause: format!("Its label or annotation {BACKUP_LABEL} was removed, and {} still uses it.", user.name()),
+        advice: vec![resume, Advice::command("Or accept that for good", set("never"))],
+        since: history.decided_at,
+        ..about_volume(Code::BackupsEnded, record.name(), "ended")
+    })
 }
 
 pub fn of_stack(overview: &Overview, exposure: &Exposure) -> Vec<Finding> {

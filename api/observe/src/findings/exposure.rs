@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, Obstacle, declines};
+use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle, declines};
 use skep_backend::state::ClusterState;
 use skep_proto::command_line::quote;
 use skep_proto::labels::{BACKUP_LABEL, STANDBY_LABEL};
 use skep_proto::model::doctor::Outcome;
-use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
+use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
-use skep_proto::model::stack::points::{Points, Work};
+use skep_proto::model::stack::points::{EarlierBackup, Points, Work, has_started_empty};
 use skep_proto::model::{ClusterVolume, Document, Timestamp};
 
 use super::about_volume;
@@ -25,12 +25,10 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     let of_stacks = overview.exposures.iter().filter_map(|exposure| {
         let stack = &exposure.stack;
         let since = overview.services_of(stack).next()?.service.meta.created_at;
-        let finding = if is_of_kubectl(overview, stack) {
-            None
-        } else if exposure.protection().is_some() {
+        let finding = if exposure.protection().is_some() {
             incomplete(exposure)
         } else {
-            one_copy(exposure)
+            one_copy(exposure).or_else(|| unsaved_objects(overview, exposure))
         }?;
         Some(Finding { outcome: Outcome::Warning, topic: format!("stack-{stack}:copies"), since, ..finding })
     });
@@ -44,7 +42,8 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
             ..Finding::new(Code::StackRestoreFailed, Object::Stack(stack.clone()))
         },
     );
-    of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores)
+    let empty_starts = overview.exposures.iter().filter_map(|exposure| empty_start(overview, exposure));
+    of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores).chain(empty_starts)
 }
 
 pub fn failed_restores(state: &dyn ClusterState) -> Vec<(String, Timestamp, String)> {
@@ -58,7 +57,7 @@ pub fn failed_restores(state: &dyn ClusterState) -> Vec<(String, Timestamp, Stri
 /// What the loss of a node would cost, in a few words; `None` for nothing.
 pub fn cost_of_loss(overview: &Overview, node: &NodeOverview) -> Option<String> {
     let mut by_loss = BTreeMap::<_, Vec<_>>::new();
-    for exposure in overview.exposures.iter().filter(|exposure| !is_of_kubectl(overview, &exposure.stack)) {
+    for exposure in &overview.exposures {
         let own = exposure.data.iter().filter(|one| one.node == node.name() && one.if_node_dies != IfNodeDies::NoLoss);
         // The worst of each stack.
         if let Some(worst) = own.min_by_key(|one| (one.is_image, one.if_node_dies != IfNodeDies::NoStandby, one.backup))
@@ -80,10 +79,6 @@ pub fn cost_of_loss(overview: &Overview, node: &NodeOverview) -> Option<String> 
     (!costs.is_empty()).then(|| costs.join(", "))
 }
 
-fn is_of_kubectl(overview: &Overview, stack: &str) -> bool {
-    overview.services_of(stack).any(|service| service.service.spec.annotations.labels.contains_key(DOCUMENT_LABEL))
-}
-
 fn one_copy(exposure: &Exposure) -> Option<Finding> {
     // A cluster of one node has no place for an image's second copy.
     let lone = exposure
@@ -101,6 +96,58 @@ fn one_copy(exposure: &Exposure) -> Option<Finding> {
             Advice::command("Or accept that for good", format!("skep stack protect {} --off", quote(stack))),
         ],
         ..Finding::new(Code::DataHasOneCopy, Object::Stack(stack.clone()))
+    })
+}
+
+/// The data of a claim is of little use without the password in its Secret.
+fn unsaved_objects(overview: &Overview, exposure: &Exposure) -> Option<Finding> {
+    let objects = exposure.data.iter().find(|one| one.name == OBJECTS && one.backup.is_none() && !one.is_declined)?;
+    let has_state = overview.state_backups.as_ref().is_some_and(|backups| backups.history.last.is_some());
+    let stack = &exposure.stack;
+    let has_claims = exposure.data.iter().any(|one| one.backup.is_some());
+    (has_claims && !has_state && exposure.points.history.last.is_none()).then(|| Finding {
+        problem: format!("The claims of the namespace {stack} have backups, but {} have none", objects.name),
+        cause: "They are lost with the managers, and so are passwords that a chart has generated.".into(),
+        advice: vec![
+            Advice::command("Back up the whole namespace", format!("skep stack protect {}", quote(stack))),
+            Advice::command("Or accept that for good", format!("skep stack protect {} --off", quote(stack))),
+        ],
+        ..Finding::new(Code::ProtectionIncomplete, Object::Stack(stack.clone()))
+    })
+}
+
+fn empty_start(overview: &Overview, exposure: &Exposure) -> Option<Finding> {
+    let Exposure { stack, points, data, .. } = exposure;
+    let claim = |record: &ClusterVolume| {
+        let name = record.name().strip_prefix(stack)?.strip_prefix('_')?;
+        data.iter().find(|one| one.name == name).map(|one| one.name.clone())
+    };
+    let mut found =
+        overview.volumes.iter().filter(|record| has_started_empty(record, overview.now)).filter_map(|record| {
+            let backup = points.empty_starts.get(record.name())?;
+            Some((claim(record)?, record, backup))
+        });
+    let (first, record, EarlierBackup { target, volume, id, is_part }) = found.next()?;
+    let claims = names([first].into_iter().chain(found.map(|(name, ..)| name)).collect());
+    let advice = if *is_part {
+        vec![
+            Advice::command("List the backups", format!("skep stack backups {stack} --target {}", quote(target))),
+            Advice::text(&format!("Bring back one from before this start with `skep stack restore {stack} --from ID`")),
+        ]
+    } else {
+        let into = if volume == record.name() { String::new() } else { format!(" --as {}", quote(record.name())) };
+        let command = format!("skep volume restore {} --target {} --from {id:.8}{into}", quote(volume), quote(target));
+        vec![Advice::command("Bring the data back", command)]
+    };
+    Some(Finding {
+        outcome: Outcome::Warning,
+        topic: format!("stack-{stack}:empty"),
+        problem: format!("The namespace {stack} has started with empty storage beside earlier backups: {claims}"),
+        cause: "If that is intended, nothing needs to be done: the backups stay, and this finding ends after a day."
+            .into(),
+        advice,
+        since: record.meta.created_at,
+        ..Finding::new(Code::EmptyBesideBackups, Object::Stack(stack.clone()))
     })
 }
 
@@ -135,12 +182,9 @@ fn incomplete(exposure: &Exposure) -> Option<Finding> {
     })
 }
 
-/// The volumes with one copy whose services are of no stack, or of kubectl.
+/// The volumes with one copy whose services are of no stack.
 fn lone_volumes(overview: &Overview) -> impl Iterator<Item = &ClusterVolume> {
-    let is_apart = |service: &&ServiceOverview| {
-        let labels = &service.service.spec.annotations.labels;
-        !service.service.spec.may_start_empty() && (service.stack().is_empty() || labels.contains_key(DOCUMENT_LABEL))
-    };
+    let is_apart = |service: &&ServiceOverview| !service.service.spec.may_start_empty() && service.stack().is_empty();
     let services = BTreeSet::from_iter(overview.services.iter().filter(is_apart).map(ServiceOverview::name));
     overview.volumes.iter().map(|record| &**record).filter(move |record| {
         let has_data = |node: &NodeOverview| {

@@ -37,15 +37,17 @@ impl Run {
         let state = self.control.current_state().await?;
         let (mut point, policy) =
             (Point::of(&*state, stack, |name| work.secret(name))?, state.policy(stack)?.unwrap_or_default());
-        if point.wanted.services.is_empty() {
+        point.set_objects(self.save_objects(&state)?);
+        if point.wanted.services.is_empty() && point.objects.is_none() {
             return Err(no_stack(stack));
         }
         let run = plan(&mut point, &*state, &policy, &access.target);
         let mut summary = Summary { stack: stack.to_owned(), revision: point.revision, ..Summary::default() };
         let (at, sources, warnings) = self.save_parts(&run, &mut point, &mut summary).await?;
-        let [before, after] =
-            [&state, &self.control.state()].map(|state| release::beginnings(&StoredRelease::all(&**state, stack)));
-        if after.difference(&before).any(|(_, began)| *began <= at) {
+        let states = [&state, &self.control.state()];
+        let [before, after] = states.map(|state| release::beginnings(&StoredRelease::all(&**state, stack)));
+        let has_changed = self.keeper.objects.as_ref().is_some_and(|objects| objects.has_changed(states, stack, at));
+        if has_changed || after.difference(&before).any(|(_, began)| *began <= at) {
             return Err(StackError::Conflict(stack.to_owned()));
         }
 
@@ -114,10 +116,13 @@ impl Run {
     async fn wait_for_rest(&self) -> Result<(), StackError> {
         let stack = &*self.stack;
         let has_verdict = self.wait_for(|state| {
-            StoredRelease::all(state, stack).iter().all(|one| !one.release.state.is_open()).then_some(())
+            let is_changing = self.keeper.objects.as_ref().is_some_and(|objects| objects.is_changing(state, stack));
+            (!is_changing && StoredRelease::all(&**state, stack).iter().all(|one| !one.release.state.is_open()))
+                .then_some(())
         });
         timeout(RELEASE, has_verdict).await.unwrap_or(Ok(()))?;
         self.wait_for(|state| {
+            let state = &**state;
             let data = Copies::of(state).data(stack, services(state, stack).iter().map(|service| &service.spec));
             let is_own = |name: &str| data.iter().any(|one| one.place.source().is_some_and(|(own, _)| own == name));
             let is_busy = state
@@ -216,7 +221,7 @@ impl Run {
 pub(super) fn plan(point: &mut Point, state: &dyn ClusterState, policy: &Policy, target: &str) -> PointRun {
     let (stack, (volumes, folders, live)) = (point.wanted.name.clone(), Default::default());
     let mut run = PointRun { stack, target: target.to_owned(), volumes, folders, live };
-    for data in Copies::of(state).data(&run.stack, point.wanted.services.values()) {
+    for data in Copies::of(state).data(&run.stack, point.specs()) {
         let (record, node, folder) = match (data.place, policy.exclude.contains(&data.name)) {
             (Place::Volume { name, node }, false) => {
                 run.volumes.push(name.clone());

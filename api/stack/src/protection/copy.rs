@@ -38,12 +38,16 @@ struct Renamer<'a> {
 
 /// Returns notes for the user.
 pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
-    if !point.wanted.objects.is_empty() {
+    if !point.wanted.objects.is_empty() || point.wanted.services.is_empty() {
         return Err(
             "a stack of Kubernetes manifests has its namespaces once: copy its volumes with `skep volume restore --as`"
                 .into(),
         );
     }
+    let Point { parts, wanted, .. } = point;
+    parts.retain(|part| wanted.services.values().any(|spec| part.is_mounted_by(spec)));
+    let had_pods = !std::mem::take(&mut point.pods).is_empty();
+    point.set_objects(None);
     let original = point.clone();
     let mut renamer = Renamer { from: original.wanted.name.clone(), to, original: &original, notes: BTreeSet::new() };
     let mut wanted = Wanted { name: to.to_owned(), files: original.wanted.files.clone(), ..Wanted::default() };
@@ -82,7 +86,8 @@ pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
     (point.wanted, point.external_networks, point.followed) = (wanted, BTreeMap::new(), None);
     let apart =
         original.external_networks.keys().map(|name| format!("the copy has a network of its own in place of {name}"));
-    Ok(renamer.notes.into_iter().chain(apart).collect())
+    let pods = had_pods.then(|| "the copy lacks the pods and claims of kubectl".to_owned());
+    Ok(renamer.notes.into_iter().chain(apart).chain(pods).collect())
 }
 
 impl Renamer<'_> {

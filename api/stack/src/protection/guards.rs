@@ -23,7 +23,7 @@ pub fn present(point: &Point, state: &dyn ClusterState) -> Result<BTreeMap<Strin
             }
         }
     }
-    for service in services(state, &point.wanted.name) {
+    for service in services(state, &point.wanted.name).iter().filter(|service| !service.spec.is_of_kubectl()) {
         let name = &service.spec.annotations.name;
         let guarded =
             Vec::from_iter(service.routes().iter().filter(|route| route.has_guard()).map(route::Route::address));

@@ -1,6 +1,6 @@
 //! The images of a recovery point, as a folder with a file for each blob. It exists on the leader during the transfer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
@@ -75,7 +75,7 @@ impl Run {
         let Some((backend, folder)) = &self.keeper.engine else { return Ok(None) };
         let save = async {
             let state = self.control.state();
-            for image in crate::kept_images::of_stack(&point.wanted) {
+            for image in BTreeSet::from_iter(point.specs().flat_map(|spec| spec.task.images()).map(str::to_owned)) {
                 if skep_proto::reference::is_builtin(&image) {
                     continue;
                 }

@@ -1,10 +1,11 @@
 //! The leader's loop. All that a job must not lose is in the stack's [`Points`], so the next leader continues it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_backend::namespace_objects::NamespaceObjects;
 use skep_backend::protection::PointWork;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane, Swarm};
@@ -15,6 +16,7 @@ use skep_proto::model::Timestamp;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::namespace;
 use skep_proto::model::stack::points::{Job, Points, Stage, Work};
 use skep_proto::text::clip;
 use tokio::sync::Mutex;
@@ -22,8 +24,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::empty_starts::EmptyStarts;
 use super::images::ImageKeeper;
-use super::{CANCELLED, change, failed, services, target_of};
+use super::{CANCELLED, change, failed, has_content, target_of};
 use crate::{StackError, Stacks};
 
 /// Between two looks at who leads and what is due.
@@ -36,6 +39,7 @@ pub struct Keeper {
     workers: Workers,
     /// Reaches images, and has a folder for their files.
     pub(super) engine: Option<(Backend, PathBuf)>,
+    pub(super) objects: Option<Arc<dyn NamespaceObjects>>,
     /// Held for changes of the repositories that all stacks share.
     pub(super) shared: Mutex<()>,
 }
@@ -50,14 +54,14 @@ pub(super) struct Run {
 
 impl Keeper {
     /// `scratch` is its own, on a disk.
-    pub fn new(backend: Backend, scratch: PathBuf) -> Self {
+    pub fn new(backend: Backend, objects: Arc<dyn NamespaceObjects>, scratch: PathBuf) -> Self {
         let keeper = Self::without_images(Arc::clone(&backend.swarm), Workers::Threads);
-        Self { engine: Some((backend, scratch)), ..keeper }
+        Self { engine: Some((backend, scratch)), objects: Some(objects), ..keeper }
     }
 
-    /// Where there is no engine, as in the simulation.
+    /// Where there is no engine and no Kubernetes API, as in the simulation.
     pub fn without_images(swarm: Arc<dyn Swarm>, workers: Workers) -> Self {
-        Self { swarm, workers, engine: None, shared: Mutex::default() }
+        Self { swarm, workers, engine: None, objects: None, shared: Mutex::default() }
     }
 
     pub async fn run(self, stop: CancellationToken) {
@@ -85,12 +89,14 @@ impl Keeper {
 
     async fn lead(self: &Arc<Self>, control: Arc<dyn ControlPlane>, term: u64) {
         let (mut runs, mut images, mut looked) = (BTreeMap::new(), ImageKeeper::default(), None);
+        let mut empty_starts = EmptyStarts::default();
         while self.leading().is_some_and(|(present, own)| own == term && Arc::ptr_eq(&present, &control)) {
             // Schedules have whole minutes.
             let state = control.state();
             let minute = state.now().0 / 60_000;
             if looked.replace((state.index(), minute)) != looked && state.managers_support(Feature::StackProtection) {
                 self.engine.iter().for_each(|(backend, _)| images.look(backend, &*state));
+                empty_starts.look(&control, &*state);
                 self.schedule(&*control, &*state).await;
                 let mut earlier = std::mem::take(&mut runs);
                 for document in control.state().documents(&Kind::Points.prefix()) {
@@ -114,9 +120,13 @@ impl Keeper {
     async fn schedule(&self, control: &dyn ControlPlane, state: &dyn ClusterState) {
         let may_write = state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty())
             && state.document(&restored_path()).is_none();
-        for document in state.documents(&if may_write { Kind::Stack } else { Kind::Points }.prefix()) {
-            if let Err(error) = self.schedule_stack(control, state, document.namespace(), may_write).await {
-                tracing::debug!(stack = document.namespace(), %error, "no backup of the stack is begun");
+        let kinds: &[Kind] = if may_write { &[Kind::Stack, Kind::Namespace, Kind::Points] } else { &[Kind::Points] };
+        let documents = kinds.iter().flat_map(|kind| state.documents(&kind.prefix()));
+        let mut stacks = BTreeSet::from_iter(documents.map(|document| document.namespace().to_owned()));
+        stacks.extend(state.documents(&format!("{}/", namespace::RESOURCE)).iter().map(|one| one.name().to_owned()));
+        for stack in stacks {
+            if let Err(error) = self.schedule_stack(control, state, &stack, may_write).await {
+                tracing::debug!(stack, %error, "no backup of the stack is begun");
             }
         }
     }
@@ -133,8 +143,9 @@ impl Keeper {
         if before.running().is_some() {
             return Ok(());
         }
-        let policy =
-            state.policy(stack)?.filter(|policy| may_write && policy.is_on && !services(state, stack).is_empty());
+        // Data that a restore has only partly replaced is not worth a backup.
+        let may_save = || may_write && before.interruption.is_none() && has_content(state, stack);
+        let policy = state.policy(stack)?.filter(|policy| policy.is_on && may_save());
         let mut points = before.clone();
         if let Some(protection) =
             policy.map(|policy| policy.protection()).filter(|protection| !protection.schedule.is_empty())
@@ -240,11 +251,11 @@ impl Run {
     }
 
     /// Until `find` has a result. The first state has all earlier writes.
-    pub async fn wait_for<T>(&self, find: impl Fn(&dyn ClusterState) -> Option<T>) -> Result<T, StackError> {
+    pub async fn wait_for<T>(&self, find: impl Fn(&Arc<dyn ClusterState>) -> Option<T>) -> Result<T, StackError> {
         let mut state = self.control.current_state().await?;
         loop {
             self.work()?;
-            if let Some(found) = find(&*state) {
+            if let Some(found) = find(&state) {
                 return Ok(found);
             }
             while self.control.state().index() == state.index() {

@@ -5,6 +5,8 @@
 //! | `keeper` | starts the jobs that are due, and runs them while this manager leads |
 //! | `backup`, `restore`, `garbage` | those jobs |
 //! | `point` | what a recovery point holds |
+//! | `namespace` | the share of kubectl's objects and pods in those jobs |
+//! | `empty_starts` | looks in the targets for earlier data of new claims |
 //! | `copy`, `placement`, `guards` | pure: a point under another name, on other nodes, and behind today's guards |
 //! | `images`, `image_files` | second copies and backups of the images that no registry has |
 //!
@@ -12,11 +14,13 @@
 
 mod backup;
 mod copy;
+mod empty_starts;
 mod garbage;
 mod guards;
 mod image_files;
 mod images;
 mod keeper;
+mod namespace;
 mod placement;
 mod point;
 mod restore;
@@ -27,12 +31,12 @@ pub use self::keeper::Keeper;
 
 use std::sync::Arc;
 
-use skep_backend::exposure::{Exposure, data};
+use skep_backend::exposure::{Exposure, data, is_namespace};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::documents;
 use skep_plan::Wanted;
-use skep_proto::labels::{BACKUP_LABEL, DOCUMENT_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
+use skep_proto::labels::{BACKUP_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{self, Points, Stage, Work};
@@ -61,14 +65,15 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
     if policy.is_on && !policy.protection().target.is_empty() {
         work.access(&policy.protection().target, points::REPOSITORY)?;
     }
+    let covers_namespaces = stack.is_none() && state.managers_support(Feature::NamespacePoints);
+    let policy = Policy { covers_namespaces, ..policy };
     let Some(stack) = stack else {
         return Ok(documents::change(control, ("", policy::DEFAULT), |_| Ok(policy.clone())).await.map(drop)?);
     };
-    let services = services(&*state, stack);
-    if !is_stack_name(stack) || (services.is_empty() && state.document(&Stack::path(stack)).is_none()) {
+    if !is_stack_name(stack) || !(has_content(&*state, stack) || state.document(&Stack::path(stack)).is_some()) {
         return Err(no_stack(stack));
     }
-    check_applied(&services)?;
+    check_managers(&*state, stack)?;
     let known = self::policy(&*state, Some(stack))?.unwrap_or_default();
     let storage = Vec::from_iter(Exposure::of(&*state, stack).data.into_iter().map(|one| one.name));
     if let Some(name) = policy
@@ -102,7 +107,7 @@ pub fn policy(state: &dyn ClusterState, stack: Option<&str>) -> Result<Option<Po
 /// For a stack of which the cluster knows nothing.
 pub fn exposure(state: &dyn ClusterState, stack: &str) -> Result<Exposure, StackError> {
     let is_known = [Stack::path(stack), Points::path(stack)].iter().any(|path| state.document(path).is_some());
-    if is_known || !services(state, stack).is_empty() { Ok(Exposure::of(state, stack)) } else { Err(no_stack(stack)) }
+    if is_known || has_content(state, stack) { Ok(Exposure::of(state, stack)) } else { Err(no_stack(stack)) }
 }
 
 /// The recovery points of all stacks in a target. Without its name, that is the one of `stack`, or the only one.
@@ -126,7 +131,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
-    if matches!(work, Work::Backup { .. }) && services(&*state, stack).is_empty() {
+    if matches!(work, Work::Backup { .. }) && !has_content(&*state, stack) {
         return Err(no_stack(stack));
     }
     if !matches!(work, Work::Restore(_)) && state.document(&skep_proto::model::backup::restored_path()).is_some() {
@@ -134,7 +139,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
             "the cluster was restored from a backup, and writes to no target until `skep backup-target resume`",
         ));
     }
-    check_applied(&services(&*state, stack))?;
+    check_managers(&*state, stack)?;
     match &mut work {
         Work::Restore(points::Restore { snapshots: Some(snapshots), target, .. }) => {
             if state.nodes().iter().any(|node| node.manager.is_some() && !node.supports(Feature::Reboots)) {
@@ -157,12 +162,19 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
                 "a {command} of the stack {stack} is in progress: wait for it, or end it with `skep stack {command} {stack} --cancel`"
             ));
         }
+        if points.interruption.is_some() && matches!(work, Work::Backup { .. }) {
+            return Err(format!(
+                "a failed restore has stopped the namespace {stack}: repeat it, or end it with `skep stack restore {stack} --cancel`"
+            ));
+        }
         points.begin(work.clone());
         Ok(())
     });
     Ok(begun.await?.job.map_or(0, |job| job.number))
 }
 
+/// After a restore that has left a namespace stopped, it starts the pods.
+///
 /// # Errors
 /// Without a job, and once a restore has begun to replace data.
 pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), StackError> {
@@ -172,7 +184,11 @@ pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), Stack
             Ok(())
         }
         Some(job) if job.stage != Stage::Ended => Err("it is about to end, so it is too late to cancel".to_owned()),
-        Some(_) | None => Err(format!("the stack {stack} has no backup or restore in progress")),
+        Some(_) | None => points
+            .interruption
+            .take()
+            .map(drop)
+            .ok_or_else(|| format!("the stack {stack} has no backup or restore in progress")),
     };
     change(control, stack, cancel).await.map(drop)
 }
@@ -260,15 +276,20 @@ fn services(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
     all
 }
 
-/// The objects of kubectl are no release that a restore could apply.
-fn check_applied(services: &[Arc<Service>]) -> Result<(), StackError> {
-    match services.iter().find(|service| service.spec.annotations.labels.contains_key(DOCUMENT_LABEL)) {
-        Some(service) => Err(failed(format!(
-            "{} is managed by kubectl: annotations protect its claims, and `skep cluster backup` its objects",
-            service.spec.annotations.name
-        ))),
-        None => Ok(()),
+/// Whether there is anything to back up.
+fn has_content(state: &dyn ClusterState, stack: &str) -> bool {
+    is_namespace(state, stack) || !services(state, stack).is_empty()
+}
+
+/// An earlier leader would save and restore the pods of kubectl without their objects.
+fn check_managers(state: &dyn ClusterState, stack: &str) -> Result<(), StackError> {
+    let has_pods = services(state, stack).iter().any(|service| service.spec.is_of_kubectl());
+    if has_pods && !state.managers_support(Feature::NamespacePoints) {
+        return Err(failed(format!(
+            "{stack} has pods of kubectl, whose protection needs release 0.6.0 on all managers"
+        )));
     }
+    Ok(())
 }
 
 /// Empty for the only one. A second target does not end the backups to the first.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_backend::exposure::data::Copies;
 use skep_backend::state::{ClusterState, GroupFit, ServiceGroup};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::stack::storage::SLOT;
+use skep_proto::model::stack::storage::{ORDINAL, SLOT};
 use skep_proto::model::{NodeId, NodeState, ServiceMode, ServiceSpec};
 
 use super::point::{Part, Point};
@@ -17,7 +17,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
     let (stack, copies) = (&point.wanted.name, Copies::of(state));
     // Where the point's specs have a folder counts only if the present ones do not have it.
     let present = copies.data(stack, services(state, stack).iter().map(|service| &service.spec));
-    let data = [present, copies.data(stack, point.wanted.services.values())].concat();
+    let data = [present, copies.data(stack, point.specs())].concat();
     let (mut chosen, mut homeless) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
     for part in &point.parts {
         let owner = data.iter().filter_map(|one| one.place.source()).find(|(name, _)| **name == part.record);
@@ -45,7 +45,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
         let namesake = unused().find(|node| node.description.hostname == *hostname);
         let preferred =
             sibling.or(namesake.or_else(|| if chosen.is_empty() { None } else { unused().next() }).map(|node| node.id));
-        let users = point.wanted.services.values().filter(|spec| parts.iter().any(|part| part.is_mounted_by(spec)));
+        let users = point.specs().filter(|spec| parts.iter().any(|part| part.is_mounted_by(spec)));
         let group = ServiceGroup {
             services: users.map(on_one_node).collect(),
             nodes: able.iter().map(|node| node.id).collect(),
@@ -66,7 +66,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
 
 /// Refuses to stop a running service whose earlier spec no node would take, or not the one with its data.
 pub fn check(point: &Point, chosen: &BTreeMap<String, String>, state: &dyn ClusterState) -> Result<(), String> {
-    for (name, spec) in &point.wanted.services {
+    for (name, spec) in point.wanted.services.iter().chain(&point.pods) {
         let nodes = Vec::from_iter(
             point.parts.iter().filter(|part| part.is_mounted_by(spec)).filter_map(|part| node_of(part, chosen)),
         );
@@ -96,7 +96,7 @@ fn single(spec: &ServiceSpec) -> ServiceSpec {
 
 /// Replicas with a volume each need not share a node.
 fn on_one_node(spec: &ServiceSpec) -> ServiceSpec {
-    if spec.mounts().any(|mount| mount.source.contains(SLOT)) {
+    if spec.mounts().any(|mount| mount.source.contains(SLOT) || mount.source.contains(ORDINAL)) {
         single(spec)
     } else {
         ServiceSpec { storage: None, ..spec.clone() }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_backend::namespace_objects::SavedObjects;
 use skep_backend::release::with_network_names;
 use skep_backend::state::ClusterState;
 use skep_docker_json::as_json;
@@ -21,6 +22,8 @@ use crate::revisions::History;
 use crate::{Request, StackError};
 
 const FORMAT: u32 = 1;
+/// That of a point with [`Point::objects`], which an earlier release would restore without them.
+const FORMAT_WITH_OBJECTS: u32 = 2;
 
 /// It has secrets, and so no `Debug`.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -50,6 +53,12 @@ pub struct Point {
     pub blobs: Option<String>,
     /// The digests of their manifests, by reference.
     pub images: BTreeMap<String, String>,
+    /// What kubectl and Helm have stored in the namespace of the stack's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objects: Option<SavedObjects>,
+    /// The services that were made from those objects. They are not restored, but say where their pods can run.
+    #[serde(default, with = "as_json")]
+    pub pods: BTreeMap<String, ServiceSpec>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -70,7 +79,7 @@ pub struct Part {
 }
 
 impl Point {
-    /// Without parts and images. `secret` returns one with its content.
+    /// Without parts, images and objects. `secret` returns one with its content.
     pub fn of(
         state: &dyn ClusterState,
         stack: &str,
@@ -84,6 +93,10 @@ impl Point {
         let own = Request { wanted: Wanted { name: stack.to_owned(), ..Wanted::default() }, ..Request::default() };
         let declared = std::mem::take(&mut wanted.services);
         for service in services(state, stack) {
+            if service.spec.is_of_kubectl() {
+                point.pods.insert(service.spec.annotations.name.clone(), with_network_names(&service.spec, state));
+                continue;
+            }
             let (name, mut credentials) = (&service.spec.annotations.name, Credentials::default());
             for image in service.spec.task.images() {
                 crate::credentials::for_image(&own, name, image, state)
@@ -126,6 +139,16 @@ impl Point {
             .transpose()?
             .map(|follow| follow.source.url);
         Ok(point)
+    }
+
+    pub fn set_objects(&mut self, objects: Option<SavedObjects>) {
+        self.format = if objects.is_some() { FORMAT_WITH_OBJECTS } else { FORMAT };
+        self.objects = objects;
+    }
+
+    /// Of its services and of its pods.
+    pub fn specs(&self) -> impl Iterator<Item = &ServiceSpec> + Clone {
+        self.wanted.services.values().chain(self.pods.values())
     }
 
     /// Names lose their versions, as in a file: the restore finds or creates the version with that content.
@@ -182,7 +205,7 @@ impl Point {
             failed(format!("the recovery point cannot be read at byte {}: choose another", error.column()))
         };
         match serde_json::from_slice::<Head>(bytes).map_err(damaged)?.format {
-            FORMAT => serde_json::from_slice(bytes).map_err(damaged),
+            FORMAT | FORMAT_WITH_OBJECTS => serde_json::from_slice(bytes).map_err(damaged),
             later => Err(failed(format!("the recovery point has format {later}: upgrade skep first"))),
         }
     }

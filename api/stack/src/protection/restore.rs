@@ -1,11 +1,12 @@
 //! Restores a recovery point. All is fetched and checked beside the running stack. Only then are its services removed,
-//! the data replaced, and the point's release applied.
+//! the data and the objects of kubectl replaced, and the point's release applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::ControlError;
+use skep_backend::namespace_objects::Review;
 use skep_backend::protection::PartRestore;
 use skep_backend::state::ClusterState;
 use skep_operations::documents;
@@ -39,11 +40,13 @@ impl Run {
         let (state, is_whole) = (self.control.current_state().await?, restore.paths.is_empty());
         if !is_whole {
             select(&mut point, &restore.paths, &*state, &self.stack)?;
+            point.set_objects(None);
         } else if point.wanted.name != self.stack {
             notes = copy::rename(&mut point, &self.stack).map_err(failed)?;
         }
         let job = if job.stage == Stage::Preparing {
-            decide(job, restore, &point, &*state).map_err(failed)?
+            let Review { kept, notes } = self.review_objects(&state, &point)?;
+            Job { kept, notes, ..decide(job, restore, &point, &*state).map_err(failed)? }
         } else {
             job.clone()
         };
@@ -58,17 +61,23 @@ impl Run {
         }
         if job.stage == Stage::Fetching {
             self.change_job(|stored| stored.clone_from(&job)).await?;
+            notes.extend_from_slice(&job.notes);
             if is_whole {
                 placement::check(&point, &job.nodes, &*state).map_err(failed)?;
                 notes.extend(self.create_externals(&point).await?.into_iter().chain(remarks(&point, &*state)));
                 self.restore_images(&point, &restore.target).await?;
-                self.check(point.request(&restore.point)).await?;
+                if !point.wanted.services.is_empty() {
+                    self.check(point.request(&restore.point)).await?;
+                }
             }
             self.fetch(&point.parts, restore, &job.nodes).await?;
             self.change_job(|job| (job.stage, job.notes) = (Stage::Replacing, notes.clone())).await?;
         }
         if job.stage <= Stage::Replacing {
-            self.replace(&point.parts, is_whole).await?;
+            self.replace(&point, is_whole).await?;
+            if let Some(saved) = &point.objects {
+                self.restore_objects(saved, job.kept.clone()).await?;
+            }
             self.change_job(|job| job.stage = Stage::Starting).await?;
         }
         if is_whole {
@@ -198,7 +207,12 @@ impl Run {
         .await?
     }
 
-    async fn replace(&self, parts: &[Part], is_whole: bool) -> Result<(), StackError> {
+    async fn replace(&self, point: &Point, is_whole: bool) -> Result<(), StackError> {
+        let parts = &point.parts;
+        let was_stopped = self.control.current_state().await?.points(&self.stack)?.interruption.is_some();
+        if point.objects.is_some() {
+            self.stop_pods().await?;
+        }
         if is_whole {
             self.remove_services().await?;
         }
@@ -222,6 +236,10 @@ impl Run {
             let services = if is_whole { ", so the services stay stopped" } else { "" };
             return Err(failed(format!("only some of the data was replaced{services}: restore again ({why})")));
         }
+        // An earlier restore may have replaced some of the data.
+        if point.objects.is_some() && !was_stopped {
+            self.start_pods(None).await?;
+        }
         let revisions = self.stacks()?.revisions(&self.stack).await?;
         if is_whole && let Some(good) = revisions.iter().rfind(|one| !one.failed).or(revisions.last()) {
             self.apply(Request { how: How { force: true, prune: Prune::Owned }, ..Request::of_rollback(good, good) })
@@ -234,7 +252,8 @@ impl Run {
     async fn remove_services(&self) -> Result<(), StackError> {
         self.stacks()?.cancel(&self.stack).await?;
         let is_own = |service: &Arc<Service>| service.spec.annotations.is_of(&self.stack);
-        for service in self.control.current_state().await?.services().into_iter().filter(is_own) {
+        let all = self.control.current_state().await?.services();
+        for service in all.into_iter().filter(|service| is_own(service) && !service.spec.is_of_kubectl()) {
             self.work()?;
             match self.control.remove_service(&service.id.to_string()).await {
                 Ok(()) | Err(ControlError::NotFound { .. }) => {}
@@ -280,7 +299,12 @@ impl Run {
         if is_resumed {
             self.restore_images(point, &restore.target).await?;
         }
-        self.apply(point.request(&restore.point)).await?;
+        if point.objects.is_some() {
+            self.start_pods(Some(point)).await?;
+        }
+        if !point.wanted.services.is_empty() {
+            self.apply(point.request(&restore.point)).await?;
+        }
         self.record_images(point).await
     }
 
@@ -296,7 +320,7 @@ impl Run {
 
     /// Returns when its services are written.
     async fn apply(&self, request: Request) -> Result<(), StackError> {
-        self.wait_for(|state| (!release::is_changing(state, &self.stack)).then_some(())).await?;
+        self.wait_for(|state| (!release::is_changing(&**state, &self.stack)).then_some(())).await?;
         let answer = self.stacks()?.apply_now(self.check(request).await?).await?;
         refuse(answer.refusals.into_iter())?;
         let Some(number) = answer.accepted.and_then(|accepted| accepted.apply) else { return Ok(()) };
@@ -368,9 +392,9 @@ fn select(
 fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
     let stack = &point.wanted.name;
     let mut notes = Vec::from_iter(point.omitted.iter().map(|name| format!("{name} is not in the backup")));
-    let later = services(state, stack)
-        .into_iter()
-        .filter(|service| !point.wanted.services.contains_key(&service.spec.annotations.name));
+    let later = services(state, stack).into_iter().filter(|service| {
+        !service.spec.is_of_kubectl() && !point.wanted.services.contains_key(&service.spec.annotations.name)
+    });
     notes.extend(later.map(|service| {
         format!("{} is not in the backup, and is removed; its storage stays", service.spec.annotations.name)
     }));

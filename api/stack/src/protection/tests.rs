@@ -38,7 +38,7 @@ fn a_point_has_the_content_of_the_version_that_ran() {
     let point = point(&cluster);
     assert_eq!((point.revision, &point.contents[0].data.0[..]), (2, &b"two"[..]));
     assert_eq!(Vec::from_iter(point.wanted.references().map(|(_, name)| name)), ["demo_conf"]);
-    assert!(Point::decode(br#"{"format":2}"#).is_err_and(|error| error.to_string().contains("upgrade skep")));
+    assert!(Point::decode(br#"{"format":3}"#).is_err_and(|error| error.to_string().contains("upgrade skep")));
 }
 
 #[test]

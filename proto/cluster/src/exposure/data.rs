@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::container::{Mount, MountKind};
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::ClaimRecord;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::points::folder_name;
-use skep_proto::model::stack::storage::{SLOT, StackStorage, Storage, StorageKind};
-use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
+use skep_proto::model::stack::storage::{ORDINAL, Origin, SLOT, StackStorage, Storage, StorageKind};
+use skep_proto::model::{Document, DocumentId, NodeId, ServiceMode, ServiceSpec};
 
 use crate::state::ClusterState;
 
@@ -37,8 +39,19 @@ pub enum Place {
     Unnamed,
 }
 
-/// The nodes that have each volume: by its records, or else by their reports.
-pub struct Copies(BTreeMap<String, Vec<NodeId>>);
+pub struct Copies {
+    /// The nodes that have each volume: by its records, or else by their reports.
+    nodes: BTreeMap<String, Vec<NodeId>>,
+    /// By namespace.
+    claims: BTreeMap<String, Vec<Storage>>,
+}
+
+impl Data {
+    fn of(entry: &Storage, place: Place) -> Self {
+        let name = place.source().map_or(&*entry.name, |(volume, _)| entry.name_of(volume));
+        Self { name: name.to_owned(), place }
+    }
+}
 
 impl Place {
     /// The name of its record and its node, if it can be copied.
@@ -62,10 +75,15 @@ impl Copies {
             recorded.entry(record.name().to_owned()).or_default().push(record.owner);
         }
         reported.extend(recorded);
-        Self(reported)
+        let mut claims = BTreeMap::<_, Vec<_>>::new();
+        for record in state.documents(&Kind::Claim.prefix()) {
+            let claim = claim(&record, |id| state.document_with(id).is_some());
+            claims.entry(record.namespace().to_owned()).or_default().extend(claim);
+        }
+        Self { nodes: reported, claims }
     }
 
-    /// Without volumes that no node has yet.
+    /// With the claims that no pod mounts, but without volumes that no node has yet.
     pub fn data<'a>(&self, stack: &str, services: impl Iterator<Item = &'a ServiceSpec> + Clone) -> Vec<Data> {
         let storage = storage(services.clone());
         let spread = Vec::from_iter(
@@ -87,7 +105,11 @@ impl Copies {
                 }
                 StorageKind::Copy => Vec::new(),
             };
-            all.extend(places.into_iter().map(|place| Data { name: entry.name.clone(), place }));
+            all.extend(places.into_iter().map(|place| Data::of(entry, place)));
+        }
+        let mounted = BTreeSet::from_iter(all.iter().filter_map(|data| Some(data.place.source()?.0.clone())));
+        for claim in self.claims.get(stack).into_iter().flatten().filter(|claim| !mounted.contains(claim.key())) {
+            all.extend(self.volumes(claim, claim.key()).into_iter().map(|place| Data::of(claim, place)));
         }
         let elsewhere = BTreeSet::from_iter(
             services
@@ -110,11 +132,11 @@ impl Copies {
     }
 
     fn volumes(&self, entry: &Storage, source: &str) -> Vec<Place> {
-        if source.replace(SLOT, "").contains("{{") {
+        if !source.contains(ORDINAL) && source.replace(SLOT, "").contains("{{") {
             return vec![Place::PerNode];
         }
-        let start = source.split(SLOT).next().unwrap_or(source);
-        let alike = self.0.range(start.to_owned()..).take_while(|(name, _)| name.starts_with(start));
+        let start = source.split("{{").next().unwrap_or(source);
+        let alike = self.nodes.range(start.to_owned()..).take_while(|(name, _)| name.starts_with(start));
         let place = |(name, nodes): (&String, &Vec<NodeId>)| match nodes[..] {
             [node] => Place::Volume { name: name.clone(), node },
             _ => Place::PerNode,
@@ -140,6 +162,14 @@ pub fn storage<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Vec<Stora
         .filter(|one| one.kind != StorageKind::Copy && !all.entries.iter().any(|outer| contains(outer, one)))
         .cloned()
         .collect()
+}
+
+/// The storage of a [`ClaimRecord`], if its claim still `exists`.
+pub fn claim(record: &Document, exists: impl Fn(DocumentId) -> bool) -> Option<Storage> {
+    let ClaimRecord { claim, volume, .. } = record.read().ok()?;
+    let name = volume.strip_prefix(record.namespace())?.strip_prefix('_')?.to_owned();
+    let (kind, origin) = (StorageKind::Volume(volume), Origin::Containers);
+    exists(claim.parse().ok()?).then_some(Storage { name, kind, origin, mounts: BTreeSet::new(), is_replaced: false })
 }
 
 /// Whether it writes to a volume whose data is on no node.

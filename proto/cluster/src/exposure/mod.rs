@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 use skep_proto::command_line::quote;
 use skep_proto::labels::{BACKUP_LABEL, STACK_LABEL};
 use skep_proto::model::backup::{Place as TargetPlace, SavedBackup};
+use skep_proto::model::document::Kind;
 use skep_proto::model::image_transfer::{ImageCopies, LocalImages};
+use skep_proto::model::kube::namespace;
 use skep_proto::model::node::NodeState;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::stack::points::Points;
@@ -24,6 +26,9 @@ use skep_proto::units::format_duration;
 use self::data::{Copies, Data, Place};
 use crate::state::ClusterState;
 
+/// The name of the row for what kubectl and Helm have stored.
+pub const OBJECTS: &str = "the objects and Secrets";
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Exposure {
@@ -35,13 +40,14 @@ pub struct Exposure {
     pub data: Vec<Exposed>,
 }
 
-/// Storage, or an image that no registry has.
+/// Storage, an image that no registry has, or the objects of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Exposed {
     pub name: String,
     /// Host name; empty if it has no single node.
     pub node: String,
+    /// It changes with releases: an image, or [`OBJECTS`].
     pub is_image: bool,
     pub if_node_dies: IfNodeDies,
     /// The time of its last backup that is not on its own node.
@@ -99,13 +105,17 @@ struct Facts<'a> {
 }
 
 impl Exposure {
-    /// Of the stacks with services, by name. A document that cannot be read is a finding of its own.
+    /// Of the stacks with services and the namespaces with backups, by name. A document that cannot be read is a finding of its own.
     pub fn of_all(state: &dyn ClusterState) -> Vec<Self> {
         let (services, mut stacks) = (state.services(), BTreeMap::<_, Vec<_>>::new());
         for spec in services.iter().map(|service| &service.spec) {
             if let Some(stack) = spec.annotations.labels.get(STACK_LABEL) {
-                stacks.entry(stack).or_default().push(spec);
+                stacks.entry(&**stack).or_default().push(spec);
             }
+        }
+        let points = state.documents(&Kind::Points.prefix());
+        for name in points.iter().map(|one| one.namespace()).filter(|name| is_namespace(state, name)) {
+            stacks.entry(name).or_default();
         }
         if stacks.is_empty() {
             return Vec::new();
@@ -150,6 +160,14 @@ impl<'a> Facts<'a> {
         let mut data = Vec::from_iter(all.iter().map(|data| self.storage(data, policy.as_ref(), &points, is_apart)));
         let images = BTreeSet::from_iter(services.iter().flat_map(|spec| spec.task.images()));
         data.extend(images.into_iter().filter_map(|image| self.image(image, points.history.last.as_ref())));
+        if services.iter().any(|spec| spec.is_of_kubectl()) || (services.is_empty() && is_namespace(self.state, stack))
+        {
+            data.push(Exposed {
+                is_image: true,
+                if_node_dies: if self.managers > 1 { IfNodeDies::NoLoss } else { IfNodeDies::NoStandby },
+                ..self.row(OBJECTS.to_owned(), None, points.history.last.as_ref())
+            });
+        }
         data.dedup();
         data.iter_mut().for_each(|one| one.is_declined |= policy.as_ref().is_some_and(|policy| !policy.is_on));
         let has_target = self.state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty());
@@ -259,6 +277,10 @@ impl<'a> Facts<'a> {
             ..Exposed::default()
         }
     }
+}
+
+pub fn is_namespace(state: &dyn ClusterState, name: &str) -> bool {
+    namespace::exists(name, |path| state.document(path))
 }
 
 /// Whether the volume's own label says that it needs no backup.

@@ -8,7 +8,7 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::Stack;
-use skep_proto::model::stack::storage::{Origin, SLOT, Storage};
+use skep_proto::model::stack::storage::{Origin, SLOT, Storage, is_name_of};
 use skep_proto::model::{ClusterVolume, Labels, Service, ServiceSpec};
 
 use crate::state::ClusterState;
@@ -147,10 +147,4 @@ impl Volumes {
             own.flat_map(|service| service.spec.mounts()).filter(move |mount| is_name_of(&mount.source, volume));
         mounts.map(|mount| mount.volume.as_ref().map_or(&NONE, |options| &options.labels))
     }
-}
-
-/// Whether the source of a mount is the volume, in any slot.
-fn is_name_of(source: &str, volume: &str) -> bool {
-    let slot = source.split_once(SLOT).and_then(|(before, after)| volume.strip_prefix(before)?.strip_suffix(after));
-    source == volume || slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
 }

@@ -52,6 +52,9 @@ pub struct ClaimRecord {
     pub claim: String,
     /// The highest generation that a claim of this name has had.
     pub highest: u32,
+    /// The volume of the last claim; empty if a release up to 0.5.0 wrote the record.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub volume: String,
 }
 
 /// The keys that open the encrypted secrets of stacks are derived from it.

@@ -208,7 +208,8 @@ codes! {
         StandbyWithoutBackup(Volume): "warning",
         /// Data has neither a standby nor a backup on another node, or an image that no registry has is on one node.
         DataHasOneCopy(Stack, Volume): "warning",
-        /// A protected stack lacks a standby for some of its data, or a backup target.
+        /// A protected stack lacks a standby for some of its data, or a backup target. Or the claims of a namespace have
+        /// backups, and its Secrets and other objects have none.
         ProtectionIncomplete(Stack): "warning",
         /// A node has more volumes than it reports, so tasks may start elsewhere without their data.
         VolumesUnreported(Node): "failed",
@@ -222,6 +223,10 @@ codes! {
         BackupIncomplete(Volume, Stack): "warning",
         /// The backups are damaged, or the target was away when they were verified.
         BackupVerificationFailed(Volume, Stack, ManagerState): "failed",
+        /// A volume that is in use had a schedule of backups, and has none now.
+        BackupsEnded(Volume): "warning",
+        /// The volume of a claim has started empty within the past day, although a target has earlier data of that claim.
+        EmptyBesideBackups(Stack): "warning",
         /// The last restore of a stack has failed within the past hour.
         StackRestoreFailed(Stack): "warning",
         /// A volume has a schedule, but no target that exists.

@@ -24,6 +24,8 @@ const NAME: &str = "pods";
 /// The network that the pods of all namespaces share. The lower half of its subnet is for pods, the upper half for
 /// Services.
 pub const POD_NETWORK: &str = "kubernetes-pods";
+/// Of the documents that are objects of the kind `Namespace`.
+pub const RESOURCE: &str = "namespaces";
 /// The port of the Kubernetes API on the managers' addresses in the routing mesh.
 pub const API_PORT: u16 = 6443;
 /// The names of the Kubernetes API in pods.
@@ -249,4 +251,9 @@ pub fn api_address(subnet: Ipv4Net) -> Option<Ipv4Addr> {
 /// The address of [`DNS_SERVICE`]: the one before the API's, which no release has given to a Service.
 pub fn dns_address(subnet: Ipv4Net) -> Option<Ipv4Addr> {
     Some(halves(subnet)?.1.network())
+}
+
+/// Whether a namespace was created with kubectl, or has pods or Services. `find` returns the document at a path.
+pub fn exists(name: &str, find: impl Fn(&str) -> Option<std::sync::Arc<crate::model::Document>>) -> bool {
+    [format!("{RESOURCE}//{name}"), Namespace::path(name)].iter().any(|path| find(path).is_some())
 }

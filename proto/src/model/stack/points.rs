@@ -5,13 +5,14 @@
 //! that is listed is whole.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Labels;
 use crate::model::backup::BackupHistory;
 use crate::model::document::{Kind, Stored};
 use crate::model::repository::Backup;
+use crate::model::{ClusterVolume, Labels, Timestamp};
 
 /// Below a target, for all stacks: one listing shows a new cluster what can be restored. No worker gets its key.
 pub const REPOSITORY: &str = "stacks";
@@ -24,6 +25,8 @@ pub const NAME: &str = "points";
 pub const SINGLE_FILE: &str = "file";
 /// The label of a backup that has its [`Summary`].
 const SUMMARY: &str = "point";
+/// For so long a volume counts as new.
+const NEW_FOR: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Points {
@@ -37,6 +40,31 @@ pub struct Points {
     /// The one before it, for a client that still waits for that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Job>,
+    /// This and the following field are stored since cluster version 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interruption: Option<Interruption>,
+    /// The new volumes of claims that have started empty although a target has earlier data, by their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub empty_starts: BTreeMap<String, EarlierBackup>,
+}
+
+/// What a restore asks of the planner of the namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
+pub struct Interruption {
+    /// No pod runs. That outlasts a restore which has replaced only some of the data.
+    pub is_stopped: bool,
+    /// The images with which the pods start again, with their digests, by the name of the service.
+    pub images: BTreeMap<String, BTreeSet<String>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierBackup {
+    pub target: String,
+    /// The new volume itself, or that of the last claim with its name.
+    pub volume: String,
+    pub id: String,
+    /// It belongs to a recovery point.
+    pub is_part: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +88,9 @@ pub struct Job {
     /// Of a restore: the records of the parts that stay as they are, because other stacks write to them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub shared: BTreeSet<String>,
+    /// Of a restore: the paths of the namespace's objects that it neither writes nor removes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub kept: BTreeSet<String>,
     /// For display.
     pub notes: Vec<String>,
     pub error: Option<String>,
@@ -161,6 +192,7 @@ impl Points {
             nodes: BTreeMap::new(),
             routes: BTreeMap::new(),
             shared: BTreeSet::new(),
+            kept: BTreeSet::new(),
             notes: Vec::new(),
             error: None,
         });
@@ -194,6 +226,13 @@ impl Found {
         };
         [(Self::LABEL.to_owned(), word.to_owned())].into()
     }
+}
+
+/// Whether a volume is new, and no restore has filled it.
+pub fn has_started_empty(record: &ClusterVolume, now: Timestamp) -> bool {
+    now.since(record.meta.created_at) < NEW_FOR
+        && record.recovery.is_none()
+        && record.backups.as_ref().is_none_or(|history| history.restored_at.0 == 0)
 }
 
 /// The name of the record and the repository for a path of a node.

@@ -1,6 +1,7 @@
 //! How a stack is protected. The cluster's default comes first, then the stack's policy, then the labels of a volume.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +11,7 @@ use crate::labels::{
     MAX_PAUSE_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL,
 };
 use crate::model::document::{Kind, Stored, Unreadable};
+use crate::model::kube::namespace;
 use crate::model::protection::{Protection, check};
 use crate::model::{Document, Labels};
 
@@ -51,6 +53,9 @@ pub struct Policy {
     /// Storage that backups read while it changes, without a local copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub live: BTreeSet<String>,
+    /// Of the default. One that was set up to release 0.5.0 left the namespaces of kubectl out, and still does.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub covers_namespaces: bool,
 }
 
 impl Stored for Policy {
@@ -62,14 +67,20 @@ impl Policy {
         Kind::Policy.path("", DEFAULT)
     }
 
-    /// `None` if nobody has decided. The default applies only to stacks with a document, which `skep apply` writes.
+    /// `None` if nobody has decided. The default applies to namespaces, and to stacks with a document, which `skep apply`
+    /// writes. `find` returns the document at a path.
     ///
     /// # Errors
     /// [`Unreadable`].
-    pub fn in_force(stack: Option<&Document>, default: Option<&Document>) -> Result<Option<Self>, Unreadable> {
-        let Some(stack) = stack else { return Ok(None) };
-        let default = default.map(Document::read::<Self>).transpose()?;
-        let Some(own) = stack.read::<Stack>()?.protection else { return Ok(default) };
+    pub fn in_force(stack: &str, find: impl Fn(&str) -> Option<Arc<Document>>) -> Result<Option<Self>, Unreadable> {
+        let stored = find(&Stack::path(stack));
+        if stored.is_none() && !namespace::exists(stack, &find) {
+            return Ok(None);
+        }
+        let default = find(&Self::default_path()).map(|default| default.read::<Self>()).transpose()?;
+        let default = default.filter(|default| stored.is_some() || default.covers_namespaces);
+        let own = stored.map(|stored| stored.read::<Stack>()).transpose()?.and_then(|stack| stack.protection);
+        let Some(own) = own else { return Ok(default.map(|default| Self { covers_namespaces: false, ..default })) };
         let settings = default.into_iter().flat_map(|default| default.settings).chain(own.settings).collect();
         Ok(Some(Self { settings, ..own }))
     }

@@ -12,9 +12,12 @@ use crate::model::service_storage::MountRole;
 use crate::model::{NodeId, ServiceSpec};
 use crate::path::clean_absolute;
 use crate::reference::Reference;
+use crate::template::task::{TaskContext, expand_text};
 
 /// In the name of a volume of which each replica has its own.
 pub const SLOT: &str = "{{.Task.Slot}}";
+/// The same for the members of a StatefulSet. The generations of their claims may follow it, as conditions.
+pub const ORDINAL: &str = "{{.Task.Ordinal}}";
 /// Entries, and mounts of each, that are recorded, so that they fit into a document.
 const MAX_ENTRIES: usize = 1000;
 const MAX_MOUNTS: usize = 4;
@@ -170,9 +173,14 @@ impl Storage {
 
     /// Whether this is its volume, or that of one of its slots.
     pub fn is_in(&self, volume: &str) -> bool {
-        let slot = self.volume().and_then(|own| own.split_once(SLOT));
-        let slot = slot.and_then(|(before, after)| volume.strip_prefix(before)?.strip_suffix(after));
-        self.volume() == Some(volume) || slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
+        self.volume().is_some_and(|own| is_name_of(own, volume))
+    }
+
+    /// Its name for one of its volumes. Each member of a StatefulSet has a claim with a name of its own.
+    pub fn name_of<'a>(&'a self, volume: &'a str) -> &'a str {
+        let of_members = self.volume().filter(|own| own.contains(ORDINAL));
+        let prefix = of_members.and_then(|own| own.strip_suffix(&self.name));
+        prefix.and_then(|prefix| volume.strip_prefix(prefix)).unwrap_or(&self.name)
     }
 
     pub fn is_relative(&self) -> bool {
@@ -211,6 +219,18 @@ impl MountPoint {
     pub fn is_like(&self, other: &Self) -> bool {
         (&self.target, &self.image) == (&other.target, &other.image)
     }
+}
+
+/// Whether the source of a mount is the volume, in any slot.
+pub fn is_name_of(source: &str, volume: &str) -> bool {
+    let slot = source.split_once(SLOT).and_then(|(before, after)| volume.strip_prefix(before)?.strip_suffix(after));
+    let of_member = || {
+        let ordinal: u32 = volume.strip_prefix(source.split_once(ORDINAL)?.0)?.split('.').next()?.parse().ok()?;
+        expand_text(source, &TaskContext::of_slot("", ordinal.checked_add(1)?)).ok()
+    };
+    source == volume
+        || slot.is_some_and(|slot| slot.parse::<u32>().is_ok())
+        || of_member().is_some_and(|own| own == volume)
 }
 
 /// A part of a volume's name that shows a path, and differs for each path.

@@ -25,7 +25,18 @@ record!(Retention { last, hourly, daily, weekly, monthly, yearly });
 record!(BackupTarget { name, place, password });
 record!(NodeFolder { node, hostname, path });
 record!(StateBackups { target, schedule, keep, history });
-record!(BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target });
+record!(BackupHistory {
+    decided_at,
+    scheduled_since,
+    last,
+    failure,
+    verified_at,
+    next_part,
+    damage,
+    lineage,
+    target,
+    restored_at
+});
 record!(SavedBackup { id, sequence, target, at, size, added, warning });
 record!(BackupRun { sequence, target, requested, verification, hooks, moment, stack, live });
 record!(Verification { part, parts });

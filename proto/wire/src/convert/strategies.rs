@@ -323,7 +323,7 @@ structs! {
     BackupTarget { name, place, password }
     NodeFolder { node, hostname, path }
     StateBackups { target, schedule, keep, history }
-    BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target }
+    BackupHistory { decided_at, scheduled_since, last, failure, verified_at, next_part, damage, lineage, target, restored_at }
     SavedBackup { id, sequence, target, at, size, added, warning }
     BackupRun { sequence, target, requested, verification, hooks, moment, stack, live }
     Verification { part, parts }

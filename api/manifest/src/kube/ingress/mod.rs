@@ -56,6 +56,22 @@ pub fn is_served_class(class: &str, stored: &BTreeMap<String, bool>) -> bool {
     stored.get(class).copied().unwrap_or(CLASSES.contains(&class))
 }
 
+/// That an Ingress refuses some clients, in skep or in the controller of its class.
+#[derive(Debug)]
+pub struct IngressGuard {
+    /// The name of the Secret with its users.
+    pub users: Option<String>,
+}
+
+impl IngressGuard {
+    pub fn of(annotations: BTreeMap<String, String>) -> Option<Self> {
+        let is_foreign = annotations.keys().any(|key| foreign_guards::is_annotation(key));
+        let options = annotations::read(&Meta { annotations, ..Meta::default() }, &mut Problems::new());
+        let users = options.users.as_ref().and_then(|users| users.rsplit('/').next()).map(str::to_owned);
+        (is_foreign || options.has_guard()).then_some(Self { users })
+    }
+}
+
 /// `None` for one that is for another controller, unless it has a guard: its paths must not fall to an open route.
 pub fn read(node: &Node, mut meta: Meta, classes: &BTreeMap<String, bool>, problems: &mut Problems) -> Option<Ingress> {
     let Some(spec) = node.get("spec") else {

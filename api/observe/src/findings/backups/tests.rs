@@ -36,6 +36,28 @@ fn a_backup_is_overdue_two_hours_after_its_longest_interval() {
 }
 
 #[test]
+fn a_schedule_that_ends_under_a_service_is_a_finding_until_it_is_declined() {
+    use skep_proto::model::container::{Mount, MountKind};
+    use skep_proto::model::volume::VolumeUser;
+
+    for (labels, decided_at, has_ended) in
+        [(&[][..], 1, true), (&[], 0, false), (&[("skep.backup", "never")], 1, false)]
+    {
+        let mut world = Sample::new(&["m1"]);
+        let (kind, source, target, consistency) = (MountKind::Volume, "data".into(), "/v".into(), String::new());
+        let mount =
+            Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
+        world.add_service("db", 0).with(|service| service.spec.task.containers[0].mounts.push(mount));
+        let backups = Some(BackupHistory { decided_at: Timestamp(decided_at), ..BackupHistory::default() });
+        let users = vec![VolumeUser { service: "db".into(), slot: 1 }];
+        let mut overview = world.overview();
+        overview.volumes.push(ClusterVolume { backups, users, ..volume("data", &world.nodes[0], labels) }.into());
+        let found = find(&overview, &Outputs::new());
+        assert_eq!(found.iter().any(|finding| finding.code == Code::BackupsEnded), has_ended, "{labels:?}");
+    }
+}
+
+#[test]
 fn a_new_schedule_counts_from_its_beginning() {
     let began =
         |hours: u64| cluster(999, |h| h.scheduled_since = Timestamp(h.scheduled_since.0 + (720 - hours) * HOUR));

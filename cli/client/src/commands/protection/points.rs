@@ -1,12 +1,14 @@
 //! Makes, lists and restores the recovery points of a stack.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use http::Method;
+use serde_json::Value;
 use skep_backend::exposure::Exposure;
-use skep_proto::labels::STACK_LABEL;
+use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::recovery::SnapshotList;
 use skep_proto::model::repository::{Backup, larger_before};
@@ -16,15 +18,19 @@ use skep_proto::model::volume::VolumeCopy;
 use skep_proto::quantity::bytes;
 use skep_proto::text::printable;
 use skep_stack::release::ReleaseStatus;
+use tokio::time::Instant;
 
 use super::{route, wait};
-use crate::client::{Client, encode};
+use crate::client::{Client, encode, is_not_found};
 use crate::commands::confirm;
 use crate::commands::project::StackName;
 use crate::commands::volume::backup::{choose_intact, is_id, lineage};
 use crate::commands::volume::status::time;
 use crate::output::format::Format;
 use crate::output::table::Table;
+
+/// As `helm install --wait`.
+const PODS_WITHIN: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub struct BackupFlags {
@@ -175,6 +181,7 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
         .with_context(|| format!("the restore of {into} has failed"))?;
     if is_whole && let Some(exposure) = ended {
         until_serving(client, into).await?;
+        until_pods_run(client, into).await?;
         if exposure.protection().is_some() {
             eprintln!("Its protection continues: `skep stack protection {into}` shows how far it is.");
         }
@@ -261,16 +268,23 @@ async fn fetch(client: &Client, stack: &str, target: Option<&str>) -> anyhow::Re
     Ok(list)
 }
 
-/// Whether the stack has services or storage.
+/// Whether the stack has services, storage or objects of kubectl.
 async fn has_anything(client: &Client, stack: &str) -> anyhow::Result<bool> {
     let storage: Vec<serde::de::IgnoredAny> = client.get(&format!("/skep/stacks/{}/storage", encode(stack))).await?;
-    Ok(!storage.is_empty() || !service_names(client, stack).await?.is_empty())
+    let has_objects = match client.get::<Exposure>(&route(stack)).await {
+        Err(error) if is_not_found(&error) => false,
+        exposure => !exposure?.data.is_empty(),
+    };
+    Ok(has_objects || !storage.is_empty() || !service_names(client, stack).await?.is_empty())
 }
 
 async fn service_names(client: &Client, stack: &str) -> anyhow::Result<BTreeSet<String>> {
-    let own = serde_json::json!({"label": [format!("{STACK_LABEL}={stack}")]}).to_string();
-    let services: Vec<serde_json::Value> = client.get(&format!("/services?filters={}", encode(&own))).await?;
+    let services: Vec<Value> = client.get(&services_route(&[format!("{STACK_LABEL}={stack}")])).await?;
     Ok(services.iter().filter_map(|service| service["Spec"]["Name"].as_str()).map(str::to_owned).collect())
+}
+
+fn services_route(labels: &[String]) -> String {
+    format!("/services?status=true&filters={}", encode(&serde_json::json!({"label": labels}).to_string()))
 }
 
 /// Returns the stack as it is after the job; `None` with `detach`.
@@ -309,9 +323,12 @@ async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
 
 async fn until_serving(client: &Client, stack: &str) -> anyhow::Result<()> {
     let all = format!("/skep/stacks/{}/releases", encode(stack));
-    let last = serde_json::from_slice::<Vec<Release>>(&client.call(Method::GET, &all, None).await?)?
-        .pop()
-        .context("the stack was removed")?;
+    let releases = match client.call(Method::GET, &all, None).await {
+        Err(error) if is_not_found(&error) => Vec::new(),
+        answer => serde_json::from_slice::<Vec<Release>>(&answer?)?,
+    };
+    // A namespace of kubectl has none.
+    let Some(last) = releases.last() else { return Ok(()) };
     let pending = |status: &ReleaseStatus| {
         let waiting = status.services.iter().find(|service| !service.is_ready());
         (status.state.is_open() && !status.is_serving).then(|| {
@@ -320,6 +337,28 @@ async fn until_serving(client: &Client, stack: &str) -> anyhow::Result<()> {
     };
     match wait(client, &format!("{all}/{}", last.number), stack, pending).await?.state.failure() {
         Some(failure) => bail!("{stack} is restored, but does not run: {}", printable(&failure.to_string())),
+        None => Ok(()),
+    }
+}
+
+/// Waits for the workloads of kubectl, except for those whose pods may end.
+async fn until_pods_run(client: &Client, stack: &str) -> anyhow::Result<()> {
+    let route = services_route(&[format!("{STACK_LABEL}={stack}"), DOCUMENT_LABEL.to_owned()]);
+    let may_end = |service: &Value| {
+        let restarts = service["Spec"]["TaskTemplate"]["RestartPolicy"]["Condition"].as_str();
+        !service["JobStatus"].is_null() || matches!(restarts, Some("none" | "on-failure"))
+    };
+    let waiting = |services: &Vec<Value>| {
+        services.iter().filter(|service| !may_end(service)).find_map(|service| {
+            let [running, wanted] = ["RunningTasks", "DesiredTasks"].map(|key| service["ServiceStatus"][key].as_u64());
+            let (name, running, wanted) = (service["Spec"]["Name"].as_str()?, running?, wanted?);
+            (running < wanted).then(|| format!("{name} runs {running} of {wanted} pods"))
+        })
+    };
+    let began = Instant::now();
+    let in_time = |services: &Vec<Value>| if began.elapsed() < PODS_WITHIN { waiting(services) } else { None };
+    match waiting(&wait(client, &route, stack, in_time).await?) {
+        Some(text) => bail!("{stack} is restored, but {}: see `kubectl -n {stack} get pods`", printable(&text)),
         None => Ok(()),
     }
 }

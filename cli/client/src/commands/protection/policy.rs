@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
-use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, Obstacle};
+use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::TargetSummary;
 use skep_proto::model::protection::Protection;
@@ -30,7 +30,7 @@ const SETTLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_sec
 pub struct ProtectFlags {
     #[command(flatten)]
     stack: StackName,
-    /// Set the default for all stacks of `skep apply` that have no decision of their own
+    /// Set the default for all namespaces and all stacks of `skep apply` that have no decision of their own
     #[arg(long, conflicts_with_all = ["stack", "exclude", "live"])]
     default: bool,
     /// End the protection, and the warning about data with one copy; existing backups stay
@@ -189,7 +189,8 @@ fn costs(exposure: &Exposure) -> Vec<String> {
     let Protection { standbys, interval, capture, .. } = exposure.protection().unwrap_or_default();
     let data = exposure.data.iter().filter(|one| !one.is_image && !one.is_declined && !one.node.is_empty());
     let (nodes, mut lines) = (BTreeSet::from_iter(data.map(|one| &one.node)).len(), Vec::new());
-    if standbys > 0 && nodes > 1 {
+    let has_claims = exposure.data.iter().any(|one| one.name == OBJECTS);
+    if standbys > 0 && nodes > 1 && !has_claims {
         lines.push(format!(
             "The data is on {nodes} nodes. Where it can be brought together, the services that move restart once."
         ));

@@ -1,15 +1,15 @@
-//! Passes the policy of a stack on to its volumes, and brings them together on one node.
+//! Passes the policy of a stack on to its volumes, and brings them together on one node. The claims of kubectl stay where
+//! they are, because their pods may be members of one database that must run apart.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::exposure::data::storage;
+use skep_cluster::exposure::data::{claim, storage};
 use skep_proto::labels::{FAILOVER_LABEL, STACK_LABEL};
 use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::service_storage::is_spread;
-use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::storage::{Storage, StorageKind};
 use skep_proto::model::volume::{Inherited, STAY};
@@ -41,7 +41,9 @@ pub(super) fn pass_on(round: &mut Round<'_>) -> bool {
     for record in state.volumes().values().filter(|record| record.folder.is_none() && !record.is_busy()) {
         let mut names = BTreeSet::from_iter(users(state, record).filter_map(stack_of));
         if names.is_empty() {
-            names.extend(record.inherited.iter().map(|inherited| &*inherited.stack));
+            // The name of a claim's volume begins with its namespace, which has no underscore.
+            let namespace = || Some(record.name().split_once('_')?.0).filter(|name| has_claims(state, name));
+            names.extend(record.inherited.as_ref().map(|inherited| &*inherited.stack).or_else(namespace));
         }
         let inherit = |name| match stacks.entry(name).or_insert_with(|| Protected::of(state, name)) {
             Ok(stack) => stack.as_ref()?.for_volume(state, name, record),
@@ -73,14 +75,24 @@ pub(super) fn services<'a>(state: &'a State, stack: &'a str) -> impl Iterator<It
 }
 
 pub(super) fn policy(state: &State, stack: &str) -> Result<Option<Policy>, Unreadable> {
-    let document = |path: String| state.documents().named(&path).map(|document| &**document);
-    Ok(Policy::in_force(document(Stack::path(stack)), document(Policy::default_path()))?.filter(|policy| policy.is_on))
+    Ok(Policy::in_force(stack, |path| state.documents().named(path).cloned())?.filter(|policy| policy.is_on))
+}
+
+fn has_claims(state: &State, namespace: &str) -> bool {
+    state.documents().named_with_prefix(&Kind::Claim.path(namespace, "")).next().is_some()
+}
+
+/// The storage of a namespace's claims, also of those that no pod mounts.
+fn claims(state: &State, namespace: &str) -> Vec<Storage> {
+    let (documents, prefix) = (state.documents(), Kind::Claim.path(namespace, ""));
+    documents.named_with_prefix(&prefix).filter_map(|record| claim(record, |id| documents.get(id).is_some())).collect()
 }
 
 impl Protected {
     fn of(state: &State, name: &str) -> Result<Option<Self>, Unreadable> {
         let Some(policy) = policy(state, name)? else { return Ok(None) };
-        let (mut labels, storage) = (policy.for_volumes(), storage(services(state, name).map(|service| &service.spec)));
+        let (mut labels, mounted) = (policy.for_volumes(), storage(services(state, name).map(|service| &service.spec)));
+        let storage = [mounted, claims(state, name)].concat();
         // A failover would take half of the stack back in time, while the other half waits for its node.
         let has_path = storage.iter().any(|one| {
             matches!(one.kind, StorageKind::NodePath { node: Some(_), .. }) && !policy.exclude.contains(&one.name)
@@ -105,7 +117,7 @@ impl Protected {
             && record.inherited.is_none()
             && state.nodes().get(record.owner).is_some_and(|owner| owner.description.is_volume_empty(record.name()));
         let is_per_node = record.inherited.is_none() && state.volumes_named(record.name()).len() > 1;
-        if is_unused || is_per_node || self.policy.exclude.contains(&entry.name) {
+        if is_unused || is_per_node || self.policy.exclude.contains(entry.name_of(record.name())) {
             return None;
         }
         let has_replicas = |service: &Service| {
@@ -113,12 +125,13 @@ impl Protected {
         };
         let is_of_replica = entry.volume() != Some(record.name())
             && (users(state, record).any(has_replicas) || record.users.iter().any(|user| user.slot > 1));
+        let is_claim = entry.mounts.is_empty() || users(state, record).any(|service| service.spec.is_of_kubectl());
         let has_standby =
             Protection::of(&self.labels.clone().into_iter().chain(record.own_labels()).collect()).standbys > 0;
         Some(Inherited {
             stack: stack.to_owned(),
             labels: self.labels.clone(),
-            is_gathered: has_standby && !is_of_replica,
+            is_gathered: has_standby && !is_of_replica && !is_claim,
         })
     }
 }

@@ -52,7 +52,12 @@ fn is_unset(record: &ClusterVolume, labels: &Labels) -> bool {
 
 /// As a restore leaves it.
 fn is_only_target(history: &BackupHistory) -> bool {
-    *history == BackupHistory { target: history.target.clone(), ..BackupHistory::default() }
+    *history
+        == BackupHistory {
+            target: history.target.clone(),
+            restored_at: history.restored_at,
+            ..BackupHistory::default()
+        }
 }
 
 /// A node reports the removal of a volume before its list changes, so the record may have been created again.

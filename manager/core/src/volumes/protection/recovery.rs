@@ -199,6 +199,9 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
                 record.failovers.drain(..record.failovers.len().saturating_sub(kept));
             }
             let data = if recovery.origin.is_some() { Data::Replaced } else { Data::Continued };
+            if recovery.origin.is_some() && state.supports(Feature::NamespacePoints) {
+                record.backups.get_or_insert_default().restored_at = now;
+            }
             if let Some(origin) =
                 recovery.origin.filter(|origin| origin.volume == record.name() && !origin.target.is_empty())
             {

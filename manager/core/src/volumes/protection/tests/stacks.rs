@@ -50,6 +50,27 @@ fn the_default_brings_a_stack_together_unless_it_has_its_own_policy() {
 }
 
 #[test]
+fn the_claims_of_a_namespace_get_standbys_and_stay_on_their_nodes() {
+    for (covers_namespaces, standbys) in [(false, 0), (true, 1)] {
+        let mut world = world();
+        for (name, source, replicas) in [("db", "shop_data-db-{{.Task.Ordinal}}", 2), ("web", "shop_files", 1)] {
+            let id = world.add_members(&format!("shop/{name}"), replicas, |spec| {
+                let labels = [(STACK_LABEL, "shop"), (skep_proto::labels::DOCUMENT_LABEL, "1")];
+                spec.annotations.labels.extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+                mount(source, Some(VolumeOptions { pinned: true, ..VolumeOptions::default() }))(spec);
+            });
+            world.settle();
+            world.report(id);
+        }
+        let default = Draft::create("", DEFAULT, &Policy { is_on: true, covers_namespaces, ..Policy::default() });
+        world.propose(vec![Group::of(Change::create(&default.into_document()))]);
+        world.settle();
+        assert_eq!(effects(&world), [(false, standbys); 3]);
+        assert!(world.view().volumes().values().all(|record| record.gathered_with().is_none()));
+    }
+}
+
+#[test]
 fn no_node_thaws_before_all_have_frozen() {
     let mut world = shop("skep.backup=* * * * *");
     world.pass(MINUTE);

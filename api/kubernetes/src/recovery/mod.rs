@@ -1,0 +1,144 @@
+//! The objects of a namespace in its recovery points. Pure, except for random ids.
+//!
+//! | file | decides |
+//! |---|---|
+//! | `save` | which objects a point has |
+//! | `guards` | which ones a restore leaves alone, because who may do what is today's decision |
+//! | `restore` | the writes that bring the others back |
+
+mod guards;
+mod restore;
+mod save;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use skep_backend::ControlError;
+use skep_backend::namespace_objects::{NamespaceObjects, Review, SavedObjects};
+use skep_backend::stacks::Step;
+use skep_backend::state::ClusterState;
+use skep_proto::model::{Document, Timestamp};
+
+use crate::collector::roots;
+use crate::kinds::known;
+use crate::planner::{HELM_RELEASE, Inputs, plan};
+use crate::view::{World, guest, meta};
+
+/// Helm's own default. A release that is pending for longer has lost its client.
+const HELM_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub struct Recovery;
+
+/// A saved object, parsed.
+struct Object<'a> {
+    path: &'a str,
+    uid: &'a str,
+    value: Value,
+}
+
+impl NamespaceObjects for Recovery {
+    /// Helm refuses to upgrade a release that was restored as pending.
+    fn is_changing(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> bool {
+        let is_pending = |secret: Value| {
+            secret["type"] == HELM_RELEASE && text(&secret["metadata"]["labels"]["status"]).starts_with("pending-")
+        };
+        let secrets = world(state).documents(known("Secret"), Some(namespace));
+        secrets
+            .iter()
+            .any(|one| state.now().since(one.meta.updated_at) < HELM_TIMEOUT && is_pending(meta::content(one)))
+    }
+
+    fn save(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> Result<Option<SavedObjects>, ControlError> {
+        check_active(&world(state), namespace)?;
+        save::objects(&world(state), namespace).map_err(|error| ControlError::FailedPrecondition(error.to_string()))
+    }
+
+    /// Controllers write other objects all the time, so these must not repeat a backup.
+    fn has_changed(&self, [before, after]: [&Arc<dyn ClusterState>; 2], namespace: &str, moment: Timestamp) -> bool {
+        let kinds = ["Deployment", "StatefulSet", "Secret"].map(known);
+        let all = kinds.into_iter().flat_map(|kind| world(after).documents(kind, Some(namespace)));
+        all.filter(|document| document.meta.updated_at <= moment)
+            .filter(|document| before.document(&document.path).is_none_or(|old| old.content != document.content))
+            .any(|document| document.resource() != "secrets" || meta::content(&document)["type"] == HELM_RELEASE)
+    }
+
+    fn review(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<Review, ControlError> {
+        let (world, objects) = (world(state), parse(saved)?);
+        check_active(&world, &saved.namespace)?;
+        let mut review = guards::review(&world, &saved.namespace, &objects);
+        review.notes.extend(restore::notes(&world, saved, &objects, &review.kept));
+        Ok(review)
+    }
+
+    fn restore(
+        &self,
+        state: &Arc<dyn ClusterState>,
+        saved: &SavedObjects,
+        kept: &BTreeSet<String>,
+    ) -> Result<Vec<(String, Step)>, ControlError> {
+        Ok(restore::steps(&world(state), saved, parse(saved)?, kept))
+    }
+
+    fn is_planned(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> bool {
+        plan(&Inputs::of(&world(state), namespace)).steps.is_empty()
+    }
+}
+
+impl Object<'_> {
+    fn is_shared(&self) -> bool {
+        self.path.contains("//")
+    }
+
+    /// Whether it is of this built-in kind. A custom one may have the same name.
+    fn is(&self, kind: &str) -> bool {
+        self.path.split('/').next() == Some(&known(kind).resource())
+    }
+}
+
+fn parse(saved: &SavedObjects) -> Result<Vec<Object<'_>>, ControlError> {
+    let mut objects = Vec::new();
+    for one in &saved.objects {
+        let value = serde_json::from_str(&one.content).ok().filter(|value: &Value| value["metadata"].is_object());
+        let damaged = || format!("the recovery point has a damaged object {}: choose another", one.path);
+        let value = value.ok_or_else(|| ControlError::FailedPrecondition(damaged()))?;
+        objects.push(Object { path: &one.path, uid: &one.uid, value });
+    }
+    Ok(objects)
+}
+
+/// Whether an object belongs to the moment, or to skep. A point does not have it, and a restore does not remove it.
+fn is_transient(document: &Document, object: &Value) -> bool {
+    matches!(document.resource(), "events" | "leases.coordination.k8s.io")
+        || roots::is_own(object)
+        || guest::of(object).is_some()
+}
+
+fn check_active(world: &World, namespace: &str) -> Result<(), ControlError> {
+    if !world.is_ending(namespace) {
+        return Ok(());
+    }
+    Err(ControlError::FailedPrecondition(format!(
+        "the namespace {namespace} is being deleted: `kubectl get namespace {namespace} -o yaml` shows what that waits for"
+    )))
+}
+
+/// Paths as kubectl takes them, for a note: `secrets/db and deployments.apps/web`.
+fn listed<'a>(paths: impl Iterator<Item = &'a str>) -> Option<String> {
+    let short = |path: &str| Some(format!("{}/{}", path.split_once('/')?.0, path.rsplit_once('/')?.1));
+    let names = Vec::from_iter(paths.filter_map(short));
+    (!names.is_empty()).then(|| skep_proto::text::listed(&names, "and"))
+}
+
+fn world(state: &Arc<dyn ClusterState>) -> World {
+    World(Arc::clone(state))
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}

@@ -1,0 +1,110 @@
+//! The share of kubectl's objects and pods in a backup and a restore.
+//!
+//! The planner of the namespace owns the services of its pods. A restore has it stop them by an [`Interruption`], replaces
+//! the data and the objects, and lets it start them again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skep_backend::ControlError;
+use skep_backend::namespace_objects::{NamespaceObjects, Review, SavedObjects};
+use skep_backend::state::ClusterState;
+use skep_proto::model::ServiceSpec;
+use skep_proto::model::document::Kind;
+use skep_proto::model::document::records::WorkloadProblem;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::points::Interruption;
+use skep_proto::text::clip;
+use tokio::time::timeout;
+
+use super::keeper::Run;
+use super::point::Point;
+use super::{check_managers, failed, services};
+use crate::StackError;
+
+/// For the creation of all services. A step that the cluster refuses is planned again for ever.
+const PLANNED: Duration = Duration::from_secs(60);
+/// Problems of workloads in the notes of a job.
+const MAX_PROBLEMS: usize = 10;
+
+impl Run {
+    pub fn save_objects(&self, state: &Arc<dyn ClusterState>) -> Result<Option<SavedObjects>, StackError> {
+        check_managers(&**state, &self.stack)?;
+        match &self.keeper.objects {
+            Some(objects) if state.managers_support(Feature::NamespacePoints) => Ok(objects.save(state, &self.stack)?),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    pub fn review_objects(&self, state: &Arc<dyn ClusterState>, point: &Point) -> Result<Review, StackError> {
+        let Some(saved) = &point.objects else { return Ok(Review::default()) };
+        if !state.managers_support(Feature::NamespacePoints) {
+            return Err(failed("the backup has objects of kubectl, which need release 0.6.0 on all managers"));
+        }
+        Ok(self.objects()?.review(state, saved)?)
+    }
+
+    /// Returns when their services are removed. Their tasks may still run.
+    pub async fn stop_pods(&self) -> Result<(), StackError> {
+        let present = services(&*self.control.current_state().await?, &self.stack);
+        let images = images_of(present.iter().map(|service| &service.spec).filter(|spec| spec.is_of_kubectl()));
+        self.update(|points| {
+            let first = || Interruption { is_stopped: true, images: images.clone() };
+            points.interruption.get_or_insert_with(first).is_stopped = true;
+        })
+        .await?;
+        let objects = self.objects()?;
+        self.wait_for(|state| objects.is_planned(state, &self.stack).then_some(())).await
+    }
+
+    pub async fn restore_objects(&self, saved: &SavedObjects, mut kept: BTreeSet<String>) -> Result<(), StackError> {
+        'plan: loop {
+            for (path, step) in self.objects()?.restore(&self.control.current_state().await?, saved, &kept)? {
+                self.work()?;
+                match self.control.transact(vec![step]).await {
+                    // What a controller changes from now on stays.
+                    Ok(()) => _ = kept.insert(path),
+                    Err(
+                        ControlError::OutOfSequence | ControlError::NameConflict(_) | ControlError::NotFound { .. },
+                    ) => {
+                        continue 'plan;
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            return Ok(());
+        }
+    }
+
+    /// With the images of a restored point, or else with those that they had. Returns when their services are created.
+    pub async fn start_pods(&self, restored: Option<&Point>) -> Result<(), StackError> {
+        self.update(|points| {
+            let before = points.interruption.take().unwrap_or_default();
+            let images = restored.map_or(before.images, |point| images_of(point.pods.values()));
+            points.interruption = Some(Interruption { is_stopped: false, images });
+        })
+        .await?;
+        let objects = self.objects()?;
+        let planned = self.wait_for(|state| objects.is_planned(state, &self.stack).then_some(()));
+        timeout(PLANNED, planned).await.unwrap_or(Ok(()))?;
+        let problems = self.control.current_state().await?.documents(&Kind::Problem.path(&self.stack, ""));
+        let problems = problems.iter().filter_map(|document| document.read::<WorkloadProblem>().ok());
+        let note =
+            |one: WorkloadProblem| format!("the {} {} has a problem: {}", one.kind, one.name, clip(&one.message));
+        let notes = Vec::from_iter(problems.take(MAX_PROBLEMS).map(note));
+        self.update(|points| {
+            points.interruption = None;
+            points.job.iter_mut().for_each(|job| job.notes.extend_from_slice(&notes));
+        })
+        .await
+    }
+
+    fn objects(&self) -> Result<&dyn NamespaceObjects, StackError> {
+        self.keeper.objects.as_deref().ok_or_else(|| failed("this manager has no Kubernetes API"))
+    }
+}
+
+fn images_of<'a>(pods: impl Iterator<Item = &'a ServiceSpec>) -> BTreeMap<String, BTreeSet<String>> {
+    pods.map(|spec| (spec.annotations.name.clone(), spec.task.images().map(str::to_owned).collect())).collect()
+}
