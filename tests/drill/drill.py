@@ -3,25 +3,18 @@
 import argparse
 import os
 import random
-import re
 import shutil
 import statistics
 import sys
 import tempfile
 import threading
 import time
-from datetime import datetime
 from pathlib import Path
 
 import lab
 from client import Client, Write
-from lab import NODES, eventually, run, table
-
-Figures = dict[str, float]
-
-
-def show(title: str, figures: Figures) -> None:
-    print(f"{title}:", ", ".join(f"{name} {round(value, 1)}" for name, value in figures.items()))
+from helm import HelmDrill
+from lab import NODES, Checks, Figures, eventually, run, show, stated_spans, table
 
 
 def is_protected() -> bool:
@@ -33,25 +26,10 @@ def is_protected() -> bool:
     )
 
 
-def stated_spans() -> list[tuple[float, float]]:
-    """Reads doctor's findings of failovers, and ends them as it advises."""
-    findings = run("skep doctor", check=False)
-    for command in re.findall(r"skep volume failover .*--acknowledge", findings):
-        run(command)
-    spans = re.findall(r"from (\S+Z) until .*?(\S+Z).*\[VolumeFailedOver]", findings)
-    return [(datetime.fromisoformat(start).timestamp(), datetime.fromisoformat(end).timestamp()) for start, end in spans]
-
-
-class Drill:
+class Drill(Checks):
     def __init__(self) -> None:
         self.client = Client()
         self.lost: set[Write] = set()
-        self.faults = 0
-
-    def check(self, holds: bool, fault: str) -> None:
-        if not holds:
-            self.faults += 1
-            print(f"FAULT: {fault}")
 
     def set_up(self) -> None:
         lab.start_outside()
@@ -167,27 +145,30 @@ class Drill:
 
 
 def main() -> None:
-    parts = ["power", "reboot", "restore"]
     parser = argparse.ArgumentParser("tests/scripts/drill")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--events", type=int, default=20)
-    parser.add_argument("parts", nargs="*", default=parts, help=", ".join(parts))
+    parser.add_argument("--helm", action="store_true")
+    parser.add_argument("parts", nargs="*")
     options = parser.parse_args()
+    parts = ["power", "cut", "restore"] if options.helm else ["power", "reboot", "restore"]
     if not set(options.parts) <= set(parts):
         parser.error(f"the parts are {', '.join(parts)}")
 
     work = Path(tempfile.mkdtemp(prefix="drill-", dir=os.environ.get("TMPDIR", "/var/tmp")))
     print(f"The logs are in {work}, and stay after a failure.")
-    shutil.copytree(Path(__file__).parent / "shop", work / "shop")
+    application = "chart" if options.helm else "shop"
+    shutil.copytree(Path(__file__).parent / application, work / application)
     os.environ.update({name: os.path.abspath(os.environ[name]) for name in ("SKEP", "SKEP_SHIM")})
     os.environ.update(lab.S3_KEYS, AWS_EC2_METADATA_DISABLED="true", no_proxy="*", NO_PROXY="*")
     os.environ.update(SKEP_LAB=f"{work}/lab", DOCKER_CONFIG=f"{work}/docker")
     os.environ.pop("DOCKER_CONTEXT", None)
     os.chdir(work)
-    drill, draw = Drill(), random.Random(options.seed)
+    drill: Drill | HelmDrill = HelmDrill() if options.helm else Drill()
+    draw = random.Random(options.seed)
     try:
         drill.set_up()
-        for part in options.parts:
+        for part in options.parts or parts:
             if part == "restore":
                 drill.restore()
             else:

@@ -2,16 +2,19 @@
 
 import json
 import os
+import re
 import shlex
 import signal
 import subprocess
 import time
 from collections.abc import Callable
+from datetime import datetime
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+Figures = dict[str, float]
 NODES = ["m1", "m2", "m3"]
 SITE = "shop.example.com"
 OUTSIDE = "198.18.0.1"
@@ -19,6 +22,19 @@ DNS_KEY = "b25seSBmb3IgdGhlIGRyaWxsIG9mIHRocmVlIG5vZGVz"
 S3_KEYS = {"AWS_ACCESS_KEY_ID": "drill", "AWS_SECRET_ACCESS_KEY": "only-for-the-drill"}
 ADD_TARGET = f"skep backup-target add offsite s3://drill/skep --endpoint http://{OUTSIDE}:9000 --keys-file keys"
 ERRORS = (OSError, RuntimeError, ValueError, HTTPException)
+
+
+class Checks:
+    faults = 0
+
+    def check(self, holds: bool, fault: str) -> None:
+        if not holds:
+            self.faults += 1
+            print(f"FAULT: {fault}")
+
+
+def show(title: str, figures: Figures) -> None:
+    print(f"{title}:", ", ".join(f"{name} {round(value, 1)}" for name, value in figures.items()))
 
 
 def run(command: str, stdin: str = "", check: bool = True) -> str:
@@ -50,6 +66,15 @@ def eventually(what: str, attempt: Callable[[], T], pause: float = 1) -> T:
     raise RuntimeError(f"waited in vain until {what}. {reason}")
 
 
+def stated_spans() -> list[tuple[float, float]]:
+    """Reads doctor's findings of failovers, and ends them as it advises."""
+    findings = run("skep doctor", check=False)
+    for command in re.findall(r"skep volume failover .*--acknowledge", findings):
+        run(command)
+    spans = re.findall(r"from (\S+Z) until .*?(\S+Z).*\[VolumeFailedOver]", findings)
+    return [(datetime.fromisoformat(start).timestamp(), datetime.fromisoformat(end).timestamp()) for start, end in spans]
+
+
 def start_outside() -> None:
     """BIND and MinIO end with the drill's process namespace."""
     run(f"ip address add {OUTSIDE}/32 dev lo")
@@ -76,7 +101,7 @@ def talk_to(node: str) -> None:
 
 
 def up() -> None:
-    run("skep lab up --managers 3 --workers 0 --separate-files")
+    run("skep lab up --managers 3 --workers 0 --separate-files --daemon-arg=--kubernetes-addr=0.0.0.0:6443")
     talk_to("m1")
 
 

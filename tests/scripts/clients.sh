@@ -42,7 +42,7 @@ find_clients() {
   find_traefik
   find_backup_peers
   find_stand_ins
-  conda_variable HELM kubernetes-helm=4.2.0 bin/helm
+  find_helm
   conda_variable DOCKER_LATER docker-cli=29.5.2 bin/docker
   conda_variable BUILDX docker-buildx=0.34.1 bin/docker-buildx
   debian_variable PROMETHEUS prometheus usr/bin/prometheus || left_out Prometheus "$by_apt"
@@ -55,6 +55,8 @@ find_clients() {
   debian_variable KNOTD knot usr/sbin/knotd || left_out 'Knot DNS, for wildcard certificates' "$by_apt"
   debian_program chromium usr/lib/chromium/chromium || left_out Chromium "$by_apt"
 }
+
+find_helm() { conda_variable HELM kubernetes-helm=4.2.0 bin/helm; }
 
 # The clients of earlier years, for `deploy/test release`.
 find_earlier_clients() {
