@@ -72,7 +72,7 @@ pub fn task(id: u128, desired: TaskState) -> AssignedTask {
         pod: None,
         recorded_volumes: Vec::new(),
         owns_names: false,
-        has_holder: false,
+        distrusts_images: false,
         awaited: None,
     }
 }

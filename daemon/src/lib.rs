@@ -155,12 +155,8 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         repositories::Repositories::new(&config.root, &config.run_dir, router.clone(), of_tokens.clone());
     let following = skep_stack::follow::run(of_tokens.clone(), Arc::new(repositories), stop.clone());
     let takeovers = skep_stack::finish_takeovers(of_tokens.clone(), stop.clone());
-    let protection = skep_stack::protection::Keeper::new(
-        of_tokens.clone(),
-        Arc::new(skep_kubernetes::Recovery),
-        config.root.join("recovery"),
-    )
-    .run(stop.clone());
+    let (objects, scratch) = (Arc::new(skep_kubernetes::Recovery), config.root.join("recovery"));
+    let protection = skep_stack::protection::Keeper::new(of_tokens.clone(), objects, scratch).run(stop.clone());
     servers.spawn(erase(async move {
         tokio::join!(following, takeovers, protection);
         Ok(())

@@ -107,7 +107,7 @@ fn unit(commands: &[&str]) -> TaskUnit {
             pod: None,
             recorded_volumes: Vec::new(),
             owns_names: false,
-            has_holder: false,
+            distrusts_images: false,
             awaited: None,
         },
         spec: Arc::new(AssignedSpec {

@@ -22,6 +22,7 @@ use skep_proto::model::Dialect;
 use skep_proto::model::NodeId;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Release, State};
+use skep_proto::model::stack::{self, Stack};
 
 use crate::change::{Change, Object};
 use crate::decide::{self, Decision, Remarks};
@@ -142,7 +143,7 @@ impl Stacks {
         {
             remarks.misdirected = release::ports::misdirected(surveys, &*self.documents.state(), &request.wanted).await;
         }
-        let (limit, containers) = (self.limit.clone(), remarks.takeover.clone());
+        let (name, limit, containers) = (request.wanted.name.clone(), self.limit.clone(), remarks.takeover.clone());
         shortfall.find_images(self.backend.as_ref(), &request, &*self.documents.state()).await;
         let Decision { mut answer, apply } = self
             .compute(move |state| {
@@ -168,6 +169,7 @@ impl Stacks {
             return Ok(answer);
         };
         check_managers(&*self.documents.state(), self.node)?;
+        self.mark_foreign_images(&name).await?;
         if resolve != ResolveImage::Never {
             answer.warnings.extend(self.pin(&mut apply.changes).await);
         }
@@ -191,6 +193,15 @@ impl Stacks {
             .iter_mut()
             .for_each(|accepted| (accepted.apply, accepted.release) = (Some(number), Some(number)));
         Ok(answer)
+    }
+
+    /// Before a limited client's first task, so that none inherits the labels of its image.
+    async fn mark_foreign_images(&self, name: &str) -> Result<(), ControlError> {
+        let (Some(control), Some(_)) = (&self.control, &self.limit) else { return Ok(()) };
+        let mark = |stored: Option<Stack>| {
+            Ok(Stack { has_foreign_images: true, ..stored.unwrap_or_else(|| Stack::new(name)) })
+        };
+        skep_operations::documents::change(&**control, (name, stack::NAME), mark).await.map(drop)
     }
 
     async fn resolver(&self) -> Result<Resolver<'_>, ControlError> {

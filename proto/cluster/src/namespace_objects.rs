@@ -24,13 +24,19 @@ pub trait NamespaceObjects: Send + Sync + 'static {
     /// Whether a release came between the first state and `moment`, at which the volumes were captured.
     fn has_changed(&self, states: [&Arc<dyn ClusterState>; 2], namespace: &str, moment: Timestamp) -> bool;
 
-    /// Decides, before anything is stopped, what a restore leaves alone.
+    /// Says whether a restore can succeed, before anything is stopped.
     ///
     /// # Errors
-    /// While the namespace is being deleted, and for a saved object that cannot be read.
+    /// While the namespace is being deleted, and for a saved object that cannot be read or is forbidden today.
+    fn check(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<(), ControlError>;
+
+    /// Decides what a restore leaves alone, just before its first write.
+    ///
+    /// # Errors
+    /// Those of [`Self::check`].
     fn review(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<Review, ControlError>;
 
-    /// The writes that bring the objects back, in order, each with the path of its object. The paths in `kept` get none.
+    /// The writes that bring the objects back, in order. The paths in `kept` keep their content.
     ///
     /// # Errors
     /// For a saved object that cannot be read.
@@ -39,7 +45,7 @@ pub trait NamespaceObjects: Send + Sync + 'static {
         state: &Arc<dyn ClusterState>,
         saved: &SavedObjects,
         kept: &BTreeSet<String>,
-    ) -> Result<Vec<(String, Step)>, ControlError>;
+    ) -> Result<Vec<Step>, ControlError>;
 
     /// Whether the planner of the namespace has nothing left to do.
     fn is_planned(&self, state: &Arc<dyn ClusterState>, namespace: &str) -> bool;
@@ -51,7 +57,8 @@ pub struct SavedObjects {
     pub namespace: String,
     /// Its own, and those outside of namespaces that they need.
     pub objects: Vec<SavedObject>,
-    /// The uids of the Jobs and pods that had finished. They are not among the objects, so that they do not run again.
+    /// The uids of the Jobs and pods that had finished. The Jobs are among the objects with their status, and the pods
+    /// are not, so that neither runs again.
     pub finished: BTreeSet<String>,
 }
 

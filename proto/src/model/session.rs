@@ -275,8 +275,8 @@ pub struct AssignedTask {
     pub awaited: Option<super::awaited_ports::AwaitedPorts>,
     /// Its service has one replica and Compose's life cycle: inside the task, the service's names are its own address.
     pub owns_names: bool,
-    /// Until it runs: a token or a repository deploys its stack, and so has chosen the labels of its images.
-    pub has_holder: bool,
+    /// Until it runs: see [`Stack::distrusts_images`](super::stack::Stack::distrusts_images).
+    pub distrusts_images: bool,
 }
 
 /// Asks the agent to connect to a manager and serve its engine API on that connection.

@@ -119,8 +119,7 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     write("Dockerfile", "FROM busybox:test\nRUN echo two >/version\nLABEL traefik.enable=true own=kept");
     skep(&ci, "apply -f shop.yml --stack shop");
     logs("two\nopens\n");
-    let labels = lab.docker("m1", "ps --filter label=own=kept --format {{.Labels}}").unwrap();
-    assert!(labels.contains("own=kept") && !labels.contains("traefik"), "a proxy would follow its image: {labels}");
+    a_proxy_sees_no_label_of_the_image(&lab);
     let rolled_back = skep(&ci, "stack rollback shop");
     assert_eq!(skep(&admin, "service exec shop_web cat /version"), "one\n", "{rolled_back}");
     shows(&ci, "stack ps shop", "Running");
@@ -187,6 +186,11 @@ fn a_token_deploys_its_stack_and_reaches_nothing_else() {
     lab.skep("m1", "token rm ci").unwrap();
     shows(&ci, "service ls", "valid token");
     a_removed_token_ends_its_exec(&lab, |words| client(&lab, folder.path(), "SKEP", words, &admin));
+}
+
+fn a_proxy_sees_no_label_of_the_image(lab: &Lab) {
+    let labels = lab.docker("m1", "ps --filter label=own=kept --format {{.Labels}}").unwrap();
+    assert!(labels.contains("own=kept") && !labels.contains("traefik"), "{labels}");
 }
 
 fn a_protected_volume_is_not_left_behind(lab: &Lab, apply: impl Fn(&str) -> String) {

@@ -50,6 +50,8 @@ async fn send_lines(
     let tail = query.tail;
     let mut files = on_disk(move || Files::open(path, tail)).await?;
     let mut pause = PAUSES.0;
+    // The log grows while it is read.
+    let mut left = if query.follow { None } else { tail };
     loop {
         let lines;
         (files, lines) = on_disk(move || files.next_lines().map(|lines| (files, lines))).await?;
@@ -73,9 +75,10 @@ async fn send_lines(
         }
         pause = PAUSES.0;
         for line in lines {
-            if query.until_nanos.is_some_and(|until| line.at_nanos > until) {
+            if left == Some(0) || query.until_nanos.is_some_and(|until| line.at_nanos > until) {
                 return Ok(());
             }
+            left = left.map(|lines| lines - 1);
             if is_wanted(&query, &line) && to.send(line).await.is_err() {
                 return Ok(());
             }

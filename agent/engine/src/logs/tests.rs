@@ -29,6 +29,18 @@ fn number(line: &LogLine) -> u32 {
     std::str::from_utf8(&line.bytes).unwrap().trim().parse().unwrap()
 }
 
+#[tokio::test]
+async fn a_tail_leaves_out_what_is_written_while_it_is_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, count) = (folder.path().join("log"), u32::try_from(2 * LINES).unwrap());
+    write(&path, 0..count);
+    let query = LogQuery { tail: Some(2 * LINES), ..query() };
+    let mut lines = read(path.clone(), query, std::future::ready(Ok(())));
+    lines.next().await.unwrap().unwrap();
+    write(&path, count..count + 5);
+    assert_eq!(lines.count().await, 2 * LINES - 1);
+}
+
 /// Replaces a file by its compressed copy, as the shim does.
 fn compress(path: &Path) {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());

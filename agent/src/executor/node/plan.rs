@@ -221,7 +221,7 @@ pub fn container_config(
         isolation: Isolation {
             no_shm: spec.mounts.iter().any(|mount| mount.target == SHM),
             // Any account of a namespace may have chosen a pod's image, and in Kubernetes its labels have no effect.
-            distrusts_image: unit.task.has_holder || spec.pod.is_some(),
+            distrusts_image: unit.task.distrusts_images || spec.pod.is_some(),
             ..isolation(unit, &spec, index)
         },
         stdin_once: PodDetails::of(&spec).is_some_and(|pod| pod.stdin_once) || unit.is_interactive(),

@@ -5,7 +5,7 @@
 
 pub mod deletion;
 mod expiry;
-mod owners;
+pub mod owners;
 pub mod roots;
 
 use std::collections::{BTreeMap, HashMap};

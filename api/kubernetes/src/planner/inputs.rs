@@ -42,6 +42,8 @@ pub struct Inputs<'a> {
     pub generations: BTreeMap<String, u32>,
     /// What a restore of the namespace asks for.
     pub interruption: Interruption,
+    /// That restore has not ended.
+    pub is_restoring: bool,
     /// A document that the plan depends on. The other fields are then incomplete.
     pub unreadable: Option<Unreadable>,
 }
@@ -79,7 +81,7 @@ impl<'a> Inputs<'a> {
                 .into_iter()
                 .filter_map(|path| world.0.document(&path)),
         );
-        let generations = world.generations(namespace);
+        let (generations, points) = (world.generations(namespace), world.0.points(namespace).unwrap_or_default());
         let unreadable = unreadable.or_else(|| further.find_map(|document| document.check().err()));
         let services = world.0.services().into_iter().map(|service| {
             let origin = Origin::of(&service);
@@ -88,7 +90,8 @@ impl<'a> Inputs<'a> {
         Self {
             services: services.filter(|(_, origin)| origin.namespace == namespace).collect(),
             record,
-            interruption: world.0.points(namespace).ok().and_then(|points| points.interruption).unwrap_or_default(),
+            is_restoring: points.is_restoring(),
+            interruption: points.interruption.unwrap_or_default(),
             unreadable: unreadable.or_else(|| generations.as_ref().err().cloned()),
             generations: generations.unwrap_or_default(),
             world,

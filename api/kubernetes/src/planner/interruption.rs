@@ -16,9 +16,12 @@ impl Plan {
                 self.steps.push(Step::RemoveService(service.id));
             }
         }
+        if inputs.is_restoring {
+            return;
+        }
         let message = format!(
-            "a restore has stopped the namespace: if it has failed, repeat it, or start the pods on the data as it is \
-             with `skep stack restore {namespace} --cancel`"
+            "a restore has failed halfway: repeat it, or start the pods on the data as it is with `skep stack restore \
+             {namespace} --cancel`"
         );
         for (document, manifest) in &inputs.manifests {
             if manifest.kind.is_workload() && !world.has_finished(document) {

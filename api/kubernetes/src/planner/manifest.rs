@@ -8,6 +8,7 @@ use skep_proto::model::kube::guest::EphemeralContainer;
 
 use crate::kinds::{self, Kind};
 use crate::metadata::Metadata;
+use crate::view::workload::has_ended;
 use crate::view::{guest, revision};
 
 pub struct Manifest {
@@ -86,7 +87,7 @@ impl Manifest {
 
     /// Whether it is to have a service now.
     pub fn is_due(&self) -> bool {
-        !(self.metadata.is_terminating() || (self.is("Job") && self.controls.suspend))
+        !(self.metadata.is_terminating() || (self.is("Job") && (self.controls.suspend || has_ended(&self.object))))
     }
 
     pub fn has_node_ports(&self) -> bool {

@@ -162,7 +162,8 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
         planned.insert(namespace);
     }
     for document in world.0.documents(&Kind::Points.prefix()) {
-        add(document.namespace(), 0, digest(&document.read::<Points>().ok().and_then(|points| points.interruption)));
+        let points = document.read::<Points>().unwrap_or_default();
+        add(document.namespace(), 0, digest(&(points.is_restoring(), points.interruption)));
     }
     // They outlive their namespace.
     for record in world.0.documents(&Kind::Claim.prefix()) {

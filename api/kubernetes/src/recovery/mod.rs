@@ -64,9 +64,14 @@ impl NamespaceObjects for Recovery {
             .any(|document| document.resource() != "secrets" || meta::content(&document)["type"] == HELM_RELEASE)
     }
 
+    fn check(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<(), ControlError> {
+        check_active(&world(state), &saved.namespace)?;
+        guards::check_pod_security(&world(state), &saved.namespace, &parse(saved)?)
+    }
+
     fn review(&self, state: &Arc<dyn ClusterState>, saved: &SavedObjects) -> Result<Review, ControlError> {
+        self.check(state, saved)?;
         let (world, objects) = (world(state), parse(saved)?);
-        check_active(&world, &saved.namespace)?;
         let mut review = guards::review(&world, &saved.namespace, &objects);
         review.notes.extend(restore::notes(&world, saved, &objects, &review.kept));
         Ok(review)
@@ -77,7 +82,7 @@ impl NamespaceObjects for Recovery {
         state: &Arc<dyn ClusterState>,
         saved: &SavedObjects,
         kept: &BTreeSet<String>,
-    ) -> Result<Vec<(String, Step)>, ControlError> {
+    ) -> Result<Vec<Step>, ControlError> {
         Ok(restore::steps(&world(state), saved, parse(saved)?, kept))
     }
 

@@ -12,16 +12,14 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::{Document, DocumentId, Meta, Version};
 
 use super::{Object, is_transient, items, listed, text};
+use crate::collector::owners;
 use crate::metadata::Metadata;
+use crate::planner::HELM_RELEASE;
 use crate::view::{World, meta, revision};
 
-pub fn steps(
-    world: &World,
-    saved: &SavedObjects,
-    objects: Vec<Object<'_>>,
-    kept: &BTreeSet<String>,
-) -> Vec<(String, Step)> {
+pub fn steps(world: &World, saved: &SavedObjects, objects: Vec<Object<'_>>, kept: &BTreeSet<String>) -> Vec<Step> {
     let later = later(world, saved, kept);
+    let written = BTreeSet::from_iter(objects.iter().map(|object| object.path).filter(|path| !kept.contains(*path)));
     let (mut steps, mut uids) = (Vec::new(), BTreeMap::new());
     for Object { path, uid, mut value } in owners_first(objects) {
         let present = world.0.document(path);
@@ -29,12 +27,12 @@ pub fn steps(
         if present.is_some() || !kept.contains(path) {
             uids.insert(uid, meta::uid(id.0));
         }
-        if kept.contains(path) {
+        if kept.contains(path) || saved.finished.contains(&meta::uid(id.0)) {
             continue;
         }
         // A Job that has finished since the backup runs again, because its work is undone.
         let service = present.as_ref().and_then(|present| world.service_of(present));
-        steps.extend(service.map(|service| (String::new(), Step::RemoveService(service.id))));
+        steps.extend(service.map(|service| Step::RemoveService(service.id)));
         follow_owners(world, &uids, &mut value);
         if let Some(before) = present.as_ref().map(|present| meta::content(present)) {
             if is_same(&before, &value) {
@@ -46,11 +44,23 @@ pub fn steps(
         }
         let replaces = Some((id, present.map_or_else(Meta::default, |present| present.meta)));
         let draft = Draft { replaces, path: path.to_owned(), content: SecretData(value.to_string().into()) };
-        steps.push((path.to_owned(), Step::Put(draft)));
+        steps.push(Step::Put(draft));
     }
+    let removed = BTreeSet::from_iter(later.iter().map(|document| meta::uid(document.id.0)));
+    let mut staying = world.contents(&saved.namespace);
+    staying.retain(|one| !written.contains(&*one.path) && !removed.contains(&meta::uid(one.id.0)));
+    steps.extend(staying.iter().filter_map(|document| release(document, &removed)));
     // Without their finalizers: a controller would delete what they stand for, which may be data.
-    steps.extend(later.iter().map(|document| (document.path.clone(), Step::RemoveDocument(document.id, Version(0)))));
+    steps.extend(later.iter().map(|document| Step::RemoveDocument(document.id, Version(0))));
     steps
+}
+
+/// Takes an object from those of its owners that are removed, so that the collector leaves it.
+fn release(document: &Document, removed: &BTreeSet<String>) -> Option<Step> {
+    if !Metadata::of(document).owner_references.iter().any(|owner| removed.contains(&owner.uid)) {
+        return None;
+    }
+    owners::rewrite(document, |owner| !removed.contains(text(&owner["uid"])))
 }
 
 /// What the restore does beyond the obvious.
@@ -73,16 +83,22 @@ pub fn is_same(present: &Value, saved: &Value) -> bool {
     present == saved
 }
 
-/// The objects that came after the backup. A later claim stays, like the storage of a later service.
+/// The objects that came after the backup. A later claim stays, like the storage of a later service, and so does a
+/// Secret, which may have the only key to that data.
 fn later(world: &World, saved: &SavedObjects, kept: &BTreeSet<String>) -> Vec<Arc<Document>> {
     let paths = BTreeSet::from_iter(saved.objects.iter().map(|object| &object.path));
     let mut all = world.contents(&saved.namespace);
     all.retain(|document| {
-        !(paths.contains(&document.path)
+        let object = meta::content(document);
+        let is_data = match document.resource() {
+            "secrets" => object["type"] != HELM_RELEASE,
+            resource => resource == "persistentvolumeclaims",
+        };
+        !(is_data
+            || paths.contains(&document.path)
             || kept.contains(&document.path)
             || saved.finished.contains(&meta::uid(document.id.0))
-            || document.resource() == "persistentvolumeclaims"
-            || is_transient(document, &meta::content(document)))
+            || is_transient(document, &object))
     });
     all
 }

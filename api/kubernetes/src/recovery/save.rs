@@ -28,7 +28,11 @@ pub fn objects(world: &World, namespace: &str) -> Result<Option<SavedObjects>, U
         }
         if world.has_finished(&document) {
             finished.insert(meta::uid(document.id.0));
-            continue;
+            // Without its Job, the next apply of the same manifest would do the work again.
+            if kind_of(&document) != "Job" {
+                continue;
+            }
+            object["status"] = world.show(known("Job"), &document)["status"].take();
         }
         if kind_of(&document) == "PersistentVolumeClaim" {
             name_volume(world, &document, &mut object)?;

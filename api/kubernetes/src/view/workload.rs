@@ -25,6 +25,14 @@ pub fn is_suspended_job(object: &Value) -> bool {
     object["kind"] == "Job" && object["spec"]["suspend"] == true
 }
 
+/// Whether an object's status says that it has succeeded or failed for good. A Job is stored with such a status only if it
+/// had finished before the backup from which it is restored. It then gets no service.
+pub fn has_ended(object: &Value) -> bool {
+    let is_end = |value: &Value| matches!(value.as_str(), Some("Complete" | "Succeeded" | "Failed"));
+    let status = &object["status"];
+    is_end(&status["phase"]) || status["conditions"].as_array().into_iter().flatten().any(|one| is_end(&one["type"]))
+}
+
 impl World {
     pub fn workload(&self, kind: &Kind, namespace: &str, name: &str) -> Option<Value> {
         if let Some(document) = self.document(kind, namespace, name) {
@@ -35,13 +43,8 @@ impl World {
 
     /// Whether the document is a Job or a pod that has succeeded or failed for good.
     pub fn has_finished(&self, document: &Document) -> bool {
-        let Some(kind) = crate::kinds::of(document).filter(|kind| matches!(kind.kind, "Job" | "Pod")) else {
-            return false;
-        };
-        let status = self.show(kind, document)["status"].take();
-        let is_end = |value: &Value| matches!(value.as_str(), Some("Complete" | "Succeeded" | "Failed"));
-        is_end(&status["phase"])
-            || status["conditions"].as_array().into_iter().flatten().any(|one| is_end(&one["type"]))
+        let kind = crate::kinds::of(document).filter(|kind| matches!(kind.kind, "Job" | "Pod"));
+        kind.is_some_and(|kind| has_ended(&self.show(kind, document)))
     }
 
     /// The service of docker that is shown as this workload.
@@ -95,6 +98,9 @@ impl World {
             object["metadata"]["annotations"][REVISION] = json!(number.to_string());
         }
         let Some(service) = self.service_of(document) else {
+            if kind.kind == "Job" && has_ended(&object) {
+                return finished(kind, object);
+            }
             let is_suspended = is_suspended_job(&object);
             object["status"] =
                 json!(if is_suspended { status::suspended(document.meta.created_at) } else { status::none(kind.kind) });

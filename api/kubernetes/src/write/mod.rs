@@ -34,6 +34,7 @@ use skep_proto::model::role::Role;
 
 pub use admission::normalise;
 pub use change::random_suffix;
+pub use pod_security::admit as admit_pod_security;
 pub use scale::get_scale;
 pub use store::{Answer, Managers};
 

@@ -19,6 +19,7 @@ use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::view::builtin::is_builtin;
 use crate::view::revision::REVISION;
+use crate::view::workload::has_ended;
 use crate::view::{World, event, finished, meta};
 use crate::webhook::admission::Attempt;
 use crate::webhook::config::Operation;
@@ -74,6 +75,9 @@ fn stored(world: &World, target: &Target, change: &Change, options: &WriteOption
     let before = document.as_ref().map(|document| meta::completed(kind, document));
     let earlier = follow_kind(world, target, (live.as_ref(), before.as_ref()), &mut object, &mut warnings)?;
     clean(kind, &mut object);
+    if let Some(before) = before.as_ref().filter(|before| kind.kind == "Job" && has_ended(before)) {
+        object["status"] = before["status"].clone();
+    }
     if let (None, Some(live)) = (&document, &live)
         && let Some((service, _)) = world.docker_service(kind, namespace, &name)
     {
@@ -278,6 +282,8 @@ fn shown(kind: &Kind, mut object: Value, live: Option<&Value>) -> Value {
     finished(kind, object)
 }
 
+/// An empty rule allows everything.
 fn limits_egress(policy: &Value) -> bool {
-    policy["spec"]["policyTypes"].as_array().is_some_and(|types| types.contains(&json!("Egress")))
+    let has = |key: &str, value: Value| policy["spec"][key].as_array().is_some_and(|all| all.contains(&value));
+    has("policyTypes", json!("Egress")) && !has("egress", json!({}))
 }

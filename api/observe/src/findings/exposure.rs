@@ -12,6 +12,7 @@ use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::stack::points::{EarlierBackup, Points, Work, has_started_empty};
+use skep_proto::model::stack::storage::Storage;
 use skep_proto::model::{ClusterVolume, Document, Timestamp};
 
 use super::about_volume;
@@ -42,8 +43,9 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
             ..Finding::new(Code::StackRestoreFailed, Object::Stack(stack.clone()))
         },
     );
+    let waiting = overview.exposures.iter().filter_map(|exposure| waiting_restore(overview, exposure));
     let empty_starts = overview.exposures.iter().filter_map(|exposure| empty_start(overview, exposure));
-    of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores).chain(empty_starts)
+    of_stacks.chain(lone_volumes(overview).map(lone_volume)).chain(restores).chain(empty_starts).chain(waiting)
 }
 
 pub fn failed_restores(state: &dyn ClusterState) -> Vec<(String, Timestamp, String)> {
@@ -116,11 +118,31 @@ fn unsaved_objects(overview: &Overview, exposure: &Exposure) -> Option<Finding> 
     })
 }
 
+fn waiting_restore(overview: &Overview, exposure: &Exposure) -> Option<Finding> {
+    let (stack, job) = (&exposure.stack, exposure.points.running()?);
+    let (Work::Restore(restore), Some(node)) = (&job.work, &job.lost_node) else { return None };
+    let paths = String::from_iter(restore.paths.iter().map(|path| format!(" --path {}", quote(path))));
+    let source = format!("--target {} --from {:.8}", quote(&restore.target), restore.point);
+    let again = format!("skep stack restore {stack} {source}{paths} --node-is-off");
+    Some(Finding {
+        outcome: Outcome::Failed,
+        topic: format!("stack-{stack}:restore"),
+        problem: format!("The restore of the stack {stack} waits for node {node}, which is down"),
+        cause: "The stack is stopped, and that node was replacing its data.".into(),
+        advice: vec![
+            Advice::text("Start the node, and the restore continues"),
+            Advice::command("Or make sure that it is off, and restore without it", again),
+        ],
+        since: overview.nodes.iter().find(|one| one.name() == node)?.node.meta.updated_at,
+        ..Finding::new(Code::StackRestoreWaits, Object::Stack(stack.clone()))
+    })
+}
+
 fn empty_start(overview: &Overview, exposure: &Exposure) -> Option<Finding> {
-    let Exposure { stack, points, data, .. } = exposure;
+    let Exposure { stack, points, .. } = exposure;
     let claim = |record: &ClusterVolume| {
-        let name = record.name().strip_prefix(stack)?.strip_prefix('_')?;
-        data.iter().find(|one| one.name == name).map(|one| one.name.clone())
+        let mut mounted = overview.services_of(stack).flat_map(|service| Storage::of_service(&service.service.spec));
+        mounted.find(|storage| storage.is_in(record.name())).map(|storage| storage.name_of(record.name()).to_owned())
     };
     let mut found =
         overview.volumes.iter().filter(|record| has_started_empty(record, overview.now)).filter_map(|record| {

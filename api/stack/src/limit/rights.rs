@@ -5,7 +5,7 @@ use skep_proto::digest::Digest;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Driver, Mount, Privileges};
 use skep_proto::model::host_options::HostOptions;
-use skep_proto::model::stack::rights::{Right, RightKind as Kind};
+use skep_proto::model::stack::rights::{PROXY_LABELS, Right, RightKind as Kind};
 use skep_proto::reference::Parts;
 use skep_proto::template::task::is_template;
 
@@ -47,9 +47,7 @@ impl Scope<'_> {
     /// The value of one of skep's labels may name any object, so it is a part of the right.
     pub(super) fn or_label_right(&self, key: &str, value: &str, verdict: Verdict) -> Verdict {
         match key {
-            _ if key.starts_with("traefik.") => {
-                self.or_right(Kind::Label, skep_backend::ownership::PROXY_LABELS, verdict)
-            }
+            _ if key.starts_with("traefik.") => self.or_right(Kind::Label, PROXY_LABELS, verdict),
             _ if [STACK_LABEL, REVISION_LABEL].contains(&key) || is_template(value) => verdict,
             _ => self.or_right(Kind::Label, &format!("{key}={value}"), verdict),
         }

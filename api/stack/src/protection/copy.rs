@@ -82,7 +82,7 @@ pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
     point.credentials =
         original.credentials.iter().map(|(service, header)| (renamer.name(service), header.clone())).collect();
     point.completed = original.completed.iter().map(|service| renamer.name(service)).collect();
-    point.stack = Stack { protection: Some(Policy::default()), ..Stack::new(to) };
+    point.stack = Stack { protection: Some(Policy::default()), has_foreign_images: true, ..Stack::new(to) };
     (point.wanted, point.external_networks, point.followed) = (wanted, BTreeMap::new(), None);
     let apart =
         original.external_networks.keys().map(|name| format!("the copy has a network of its own in place of {name}"));

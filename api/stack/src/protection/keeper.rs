@@ -17,6 +17,7 @@ use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace;
+use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::{Job, Points, Stage, Work};
 use skep_proto::text::clip;
 use tokio::sync::Mutex;
@@ -97,7 +98,7 @@ impl Keeper {
             if looked.replace((state.index(), minute)) != looked && state.managers_support(Feature::StackProtection) {
                 self.engine.iter().for_each(|(backend, _)| images.look(backend, &*state));
                 empty_starts.look(&control, &*state);
-                self.schedule(&*control, &*state).await;
+                self.schedule(&*control, &state).await;
                 let mut earlier = std::mem::take(&mut runs);
                 for document in control.state().documents(&Kind::Points.prefix()) {
                     // One that cannot be read is a finding.
@@ -117,7 +118,7 @@ impl Keeper {
         }
     }
 
-    async fn schedule(&self, control: &dyn ControlPlane, state: &dyn ClusterState) {
+    async fn schedule(&self, control: &dyn ControlPlane, state: &Arc<dyn ClusterState>) {
         let may_write = state.cluster().is_some_and(|cluster| !cluster.backup_targets.is_empty())
             && state.document(&restored_path()).is_none();
         let kinds: &[Kind] = if may_write { &[Kind::Stack, Kind::Namespace, Kind::Points] } else { &[Kind::Points] };
@@ -131,11 +132,12 @@ impl Keeper {
         }
     }
 
-    /// The first backup of a schedule is due at once.
+    /// The first backup of a schedule is due at once. A namespace that only the default covers waits for its time, because
+    /// it may have just been created for a restore, which takes the latest backup.
     async fn schedule_stack(
         &self,
         control: &dyn ControlPlane,
-        state: &dyn ClusterState,
+        state: &Arc<dyn ClusterState>,
         stack: &str,
         may_write: bool,
     ) -> Result<(), StackError> {
@@ -144,20 +146,24 @@ impl Keeper {
             return Ok(());
         }
         // Data that a restore has only partly replaced is not worth a backup.
-        let may_save = || may_write && before.interruption.is_none() && has_content(state, stack);
+        let may_save = || may_write && !before.is_stopped() && has_content(&**state, stack);
         let policy = state.policy(stack)?.filter(|policy| policy.is_on && may_save());
         let mut points = before.clone();
+        let is_planned = || self.objects.as_ref().is_none_or(|objects| objects.is_planned(state, stack));
+        points.interruption.take_if(|interruption| !interruption.is_stopped && is_planned());
         if let Some(protection) =
             policy.map(|policy| policy.protection()).filter(|protection| !protection.schedule.is_empty())
         {
             let next = control.protect()?.points().next_run(&points.history, &protection).map_err(failed)?;
             let is_first = points.history.scheduled_since.0 == 0;
             if is_first {
-                points.history.scheduled_since = now;
+                (points.history.scheduled_since, points.history.decided_at) = (now, now);
             }
-            if is_first || next.is_some_and(|at| at <= now) {
+            let is_due =
+                if is_first { state.document(&Stack::path(stack)).is_some() } else { next.is_some_and(|at| at <= now) };
+            if is_due {
                 points.history.decided_at = now;
-                points.begin(Work::Backup { target: target_of(state, stack, "")?, is_scheduled: true });
+                points.begin(Work::Backup { target: target_of(&**state, stack, "")?, is_scheduled: true });
             }
         } else if points.history.scheduled_since.0 > 0 {
             (points.history.scheduled_since, points.history.failure) = (Timestamp(0), None);

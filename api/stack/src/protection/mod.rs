@@ -39,7 +39,7 @@ use skep_plan::Wanted;
 use skep_proto::labels::{BACKUP_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::stack::points::{self, Points, Stage, Work};
+use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::{self, Stack, StackChange, policy};
 use skep_proto::model::{Service, ServiceSpec};
@@ -156,13 +156,20 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
         }
     }
     let begun = change(control, stack, |points| {
+        if let Some(obstacle) = points.running().and_then(Job::obstacle) {
+            if !matches!(work, Work::Restore(points::Restore { node_is_off: true, .. })) {
+                return Err(obstacle);
+            }
+            let end = (Stage::Ended, Some("another restore has taken its place".to_owned()));
+            points.job.iter_mut().for_each(|job| (job.stage, job.error) = end.clone());
+        }
         if points.running().is_some() {
             let command = if points.is_restoring() { "restore" } else { "backup" };
             return Err(format!(
                 "a {command} of the stack {stack} is in progress: wait for it, or end it with `skep stack {command} {stack} --cancel`"
             ));
         }
-        if points.interruption.is_some() && matches!(work, Work::Backup { .. }) {
+        if points.is_stopped() && matches!(work, Work::Backup { .. }) {
             return Err(format!(
                 "a failed restore has stopped the namespace {stack}: repeat it, or end it with `skep stack restore {stack} --cancel`"
             ));
@@ -183,12 +190,16 @@ pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), Stack
             (job.stage, job.error) = (Stage::Ending, Some(CANCELLED.into()));
             Ok(())
         }
-        Some(job) if job.stage != Stage::Ended => Err("it is about to end, so it is too late to cancel".to_owned()),
-        Some(_) | None => points
-            .interruption
-            .take()
-            .map(drop)
-            .ok_or_else(|| format!("the stack {stack} has no backup or restore in progress")),
+        Some(job) if job.stage != Stage::Ended => {
+            Err(job.obstacle().unwrap_or_else(|| "it is about to end, so it is too late to cancel".to_owned()))
+        }
+        Some(_) | None => match &mut points.interruption {
+            Some(interruption) if interruption.is_stopped => {
+                interruption.is_stopped = false;
+                Ok(())
+            }
+            Some(_) | None => Err(format!("the stack {stack} has no backup or restore in progress")),
+        },
     };
     change(control, stack, cancel).await.map(drop)
 }

@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use skep_backend::ControlError;
 use skep_backend::namespace_objects::{NamespaceObjects, Review, SavedObjects};
+use skep_backend::ownership::PORTS;
+use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::WorkloadProblem;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::stack::points::Interruption;
 use skep_proto::text::clip;
 use tokio::time::timeout;
@@ -25,7 +28,7 @@ use crate::StackError;
 
 /// For the creation of all services. A step that the cluster refuses is planned again for ever.
 const PLANNED: Duration = Duration::from_secs(60);
-/// Problems of workloads in the notes of a job.
+/// In the notes of a job.
 const MAX_PROBLEMS: usize = 10;
 
 impl Run {
@@ -37,12 +40,28 @@ impl Run {
         }
     }
 
-    pub fn review_objects(&self, state: &Arc<dyn ClusterState>, point: &Point) -> Result<Review, StackError> {
-        let Some(saved) = &point.objects else { return Ok(Review::default()) };
+    /// Refuses a restore after which the pods could not start. Returns notes.
+    pub fn check_objects(&self, state: &Arc<dyn ClusterState>, point: &Point) -> Result<Vec<String>, StackError> {
+        let Some(saved) = &point.objects else { return Ok(Vec::new()) };
         if !state.managers_support(Feature::NamespacePoints) {
             return Err(failed("the backup has objects of kubectl, which need release 0.6.0 on all managers"));
         }
-        Ok(self.objects()?.review(state, saved)?)
+        self.objects()?.check(state, saved)?;
+        let key =
+            |port: &PortConfig| Some((port.protocol, port.published?)).filter(|_| port.mode == PublishMode::Ingress);
+        let wanted = Vec::from_iter(point.pods.values().flat_map(ServiceSpec::ports).filter_map(key));
+        let mut notes = Vec::new();
+        for other in state.services().iter().filter(|service| !service.spec.annotations.is_of(&self.stack)) {
+            for (_, port) in other.endpoint.ports.iter().filter_map(key).filter(|port| wanted.contains(port)) {
+                let taken =
+                    format!("the backup publishes the port {port}, which {} has now", other.spec.annotations.name);
+                if !PORTS.contains(&port) {
+                    return Err(failed(format!("{taken}: free it, or restore only the data with --path")));
+                }
+                notes.push(format!("{taken}, so its Service gets another node port"));
+            }
+        }
+        Ok(notes)
     }
 
     /// Returns when their services are removed. Their tasks may still run.
@@ -58,13 +77,32 @@ impl Run {
         self.wait_for(|state| objects.is_planned(state, &self.stack).then_some(())).await
     }
 
-    pub async fn restore_objects(&self, saved: &SavedObjects, mut kept: BTreeSet<String>) -> Result<(), StackError> {
+    /// `decided` is [`Job::kept`](skep_proto::model::stack::points::Job::kept). It is stored before the first write,
+    /// because the writes change what it depends on.
+    pub async fn restore_objects(
+        &self,
+        saved: &SavedObjects,
+        decided: Option<BTreeSet<String>>,
+    ) -> Result<(), StackError> {
+        let mut settled = match decided {
+            Some(kept) => kept,
+            None => {
+                let Review { kept, notes } = self.objects()?.review(&self.control.current_state().await?, saved)?;
+                self.change_job(|job| {
+                    job.kept = Some(kept.clone());
+                    job.notes.extend_from_slice(&notes);
+                })
+                .await?;
+                kept
+            }
+        };
         'plan: loop {
-            for (path, step) in self.objects()?.restore(&self.control.current_state().await?, saved, &kept)? {
+            for step in self.objects()?.restore(&self.control.current_state().await?, saved, &settled)? {
                 self.work()?;
+                // What a controller changes after the write stays, or a busy object would never be done.
+                let path = if let Step::Put(draft) = &step { Some(draft.path.clone()) } else { None };
                 match self.control.transact(vec![step]).await {
-                    // What a controller changes from now on stays.
-                    Ok(()) => _ = kept.insert(path),
+                    Ok(()) => settled.extend(path),
                     Err(
                         ControlError::OutOfSequence | ControlError::NameConflict(_) | ControlError::NotFound { .. },
                     ) => {
@@ -87,17 +125,22 @@ impl Run {
         .await?;
         let objects = self.objects()?;
         let planned = self.wait_for(|state| objects.is_planned(state, &self.stack).then_some(()));
-        timeout(PLANNED, planned).await.unwrap_or(Ok(()))?;
+        timeout(PLANNED, planned).await.unwrap_or(Ok(()))
+    }
+
+    /// Fails if the planner has left an object without effect.
+    pub async fn check_pods(&self) -> Result<(), StackError> {
         let problems = self.control.current_state().await?.documents(&Kind::Problem.path(&self.stack, ""));
         let problems = problems.iter().filter_map(|document| document.read::<WorkloadProblem>().ok());
-        let note =
-            |one: WorkloadProblem| format!("the {} {} has a problem: {}", one.kind, one.name, clip(&one.message));
-        let notes = Vec::from_iter(problems.take(MAX_PROBLEMS).map(note));
-        self.update(|points| {
-            points.interruption = None;
-            points.job.iter_mut().for_each(|job| job.notes.extend_from_slice(&notes));
-        })
-        .await
+        let (workloads, others): (Vec<_>, Vec<_>) =
+            problems.partition(|problem| !["Ingress", "HorizontalPodAutoscaler"].contains(&&*problem.kind));
+        let text =
+            |one: &WorkloadProblem| format!("the {} {} is not in effect: {}", one.kind, one.name, clip(&one.message));
+        self.change_job(|job| job.notes.extend(others.iter().take(MAX_PROBLEMS).map(text))).await?;
+        match workloads.first() {
+            Some(problem) => Err(failed(format!("the data and the objects are restored, but {}", text(problem)))),
+            None => Ok(()),
+        }
     }
 
     fn objects(&self) -> Result<&dyn NamespaceObjects, StackError> {

@@ -43,9 +43,13 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
             point.parts.iter().filter(|part| part.node == *hostname).find_map(|part| chosen.get(&part.record)).copied();
         let unused = || able.iter().filter(|node| chosen.values().all(|used| *used != node.id));
         let namesake = unused().find(|node| node.description.hostname == *hostname);
-        let preferred =
-            sibling.or(namesake.or_else(|| if chosen.is_empty() { None } else { unused().next() }).map(|node| node.id));
         let users = point.specs().filter(|spec| parts.iter().any(|part| part.is_mounted_by(spec)));
+        let of_replicas = point.parts.iter().filter(|part| users.clone().any(|spec| part.is_mounted_by(spec)));
+        let crowded = BTreeSet::from_iter(of_replicas.filter_map(|part| chosen.get(&part.record)));
+        let apart =
+            || unused().next().or_else(|| able.iter().find(|node| !crowded.is_empty() && !crowded.contains(&node.id)));
+        let preferred =
+            sibling.or(namesake.or_else(|| if chosen.is_empty() { None } else { apart() }).map(|node| node.id));
         let group = ServiceGroup {
             services: users.map(on_one_node).collect(),
             nodes: able.iter().map(|node| node.id).collect(),

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::ControlError;
-use skep_backend::namespace_objects::Review;
 use skep_backend::protection::PartRestore;
 use skep_backend::state::ClusterState;
 use skep_operations::documents;
@@ -45,8 +44,7 @@ impl Run {
             notes = copy::rename(&mut point, &self.stack).map_err(failed)?;
         }
         let job = if job.stage == Stage::Preparing {
-            let Review { kept, notes } = self.review_objects(&state, &point)?;
-            Job { kept, notes, ..decide(job, restore, &point, &*state).map_err(failed)? }
+            decide(job, restore, &point, &*state).map_err(failed)?
         } else {
             job.clone()
         };
@@ -61,9 +59,9 @@ impl Run {
         }
         if job.stage == Stage::Fetching {
             self.change_job(|stored| stored.clone_from(&job)).await?;
-            notes.extend_from_slice(&job.notes);
             if is_whole {
                 placement::check(&point, &job.nodes, &*state).map_err(failed)?;
+                notes.extend(self.check_objects(&state, &point)?);
                 notes.extend(self.create_externals(&point).await?.into_iter().chain(remarks(&point, &*state)));
                 self.restore_images(&point, &restore.target).await?;
                 if !point.wanted.services.is_empty() {
@@ -74,7 +72,7 @@ impl Run {
             self.change_job(|job| (job.stage, job.notes) = (Stage::Replacing, notes.clone())).await?;
         }
         if job.stage <= Stage::Replacing {
-            self.replace(&point, is_whole).await?;
+            self.replace(&point, is_whole, job.found_stopped).await?;
             if let Some(saved) = &point.objects {
                 self.restore_objects(saved, job.kept.clone()).await?;
             }
@@ -89,6 +87,9 @@ impl Run {
                 }
             };
             self.start(&point, restore, job.stage > Stage::Fetching).await.map_err(again)?;
+            if point.objects.is_some() {
+                self.check_pods().await?;
+            }
         }
         Ok(())
     }
@@ -207,9 +208,8 @@ impl Run {
         .await?
     }
 
-    async fn replace(&self, point: &Point, is_whole: bool) -> Result<(), StackError> {
+    async fn replace(&self, point: &Point, is_whole: bool, was_stopped: bool) -> Result<(), StackError> {
         let parts = &point.parts;
-        let was_stopped = self.control.current_state().await?.points(&self.stack)?.interruption.is_some();
         if point.objects.is_some() {
             self.stop_pods().await?;
         }
@@ -222,11 +222,7 @@ impl Run {
             Err(ControlError::FailedPrecondition(_)) => self.work()?.cancel_parts(&self.stack).await?,
             begun => begun?,
         }
-        let is_busy = |record: &Arc<ClusterVolume>| {
-            record.recovery.as_ref().is_some_and(|recovery| recovery.held_for.as_ref() == Some(&self.stack))
-        };
-        let records =
-            self.wait_for(|state| Some(state.volumes()).filter(|records| !records.iter().any(is_busy))).await?;
+        let records = self.until_replaced().await?;
         let failures = Vec::from_iter(parts.iter().filter_map(|part| failure(&records, part)));
         if failures.is_empty() {
             return Ok(());
@@ -246,6 +242,30 @@ impl Run {
                 .await?;
         }
         Err(failed(why))
+    }
+
+    /// Returns the records of all volumes. A lost node may have the only good copy by now, so it is waited for, until the
+    /// user replaces the job.
+    async fn until_replaced(&self) -> Result<Vec<Arc<ClusterVolume>>, StackError> {
+        let busy = |state: &dyn ClusterState| {
+            let recoveries = state.volumes().into_iter().filter_map(|record| record.recovery.clone());
+            let own = Vec::from_iter(recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)));
+            let mut nodes = own.iter().filter_map(|recovery| state.node(recovery.to?));
+            let lost = nodes.find(|node| matches!(node.state, NodeState::Down | NodeState::Disconnected));
+            (!own.is_empty(), lost.map(|node| node.description.hostname.clone()))
+        };
+        loop {
+            let known = self.control.current_state().await?.points(&self.stack)?.job.and_then(|job| job.lost_node);
+            let news = |state: &Arc<dyn ClusterState>| {
+                let (is_busy, lost) = busy(&**state);
+                (!is_busy || lost != known).then(|| (is_busy, lost, state.volumes()))
+            };
+            let (is_busy, lost, records) = self.wait_for(news).await?;
+            self.change_job(|job| job.lost_node.clone_from(&lost)).await?;
+            if !is_busy {
+                return Ok(records);
+            }
+        }
     }
 
     /// Returns when their tasks have ended, except on lost nodes.
@@ -381,8 +401,9 @@ fn select(
         .find(|part| !services.is_empty() && !services.iter().any(|service| part.is_mounted_by(&service.spec)))
     {
         Some(part) => Err(failed(format!(
-            "no service mounts {} where it was then: restore the whole stack, or a copy with --as",
-            part.name
+            "no service mounts {} where it was then: restore the whole stack{}",
+            part.name,
+            if point.wanted.services.is_empty() { "" } else { ", or a copy with --as" }
         ))),
         None => Ok(()),
     }

@@ -46,7 +46,7 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
         recorded_volumes: if task.state < TaskState::Ready { view.recorded_volumes(task.handle) } else { Vec::new() },
         awaited: awaited(view, task),
         owns_names: view.service(service).is_some_and(|service| is_single(&service.spec)),
-        has_holder: task.state < TaskState::Running && view.has_holder(service),
+        distrusts_images: task.state < TaskState::Running && view.distrusts_images(service),
     })
 }
 

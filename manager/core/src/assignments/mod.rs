@@ -68,8 +68,8 @@ pub trait ClusterView: Send + Sync {
     fn recorded_volumes(&self, _handle: u32) -> Vec<String> {
         Vec::new()
     }
-    /// Whether a token or a repository deploys the service's stack, without an admin's approval of labels for a proxy.
-    fn has_holder(&self, _service: ServiceId) -> bool {
+    /// Whether the service's stack [does](skep_proto::model::stack::Stack::distrusts_images).
+    fn distrusts_images(&self, _service: ServiceId) -> bool {
         false
     }
     /// What a node has to do about volumes.

@@ -2,18 +2,14 @@
 
 use std::sync::Arc;
 
-use skep_cluster::ownership::{PROXY_LABELS, stacks_held_by};
 use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::document;
 use skep_proto::model::document::Kind as DocumentKind;
 use skep_proto::model::feature::Feature;
-use skep_proto::model::follow::Follow;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::stack::Stack;
-use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::RestartCondition;
 use skep_proto::model::transfer::VolumeOrders;
@@ -92,17 +88,11 @@ impl ClusterView for State {
             .collect()
     }
 
-    fn has_holder(&self, service: ServiceId) -> bool {
+    fn distrusts_images(&self, service: ServiceId) -> bool {
         let service = Self::services(self).get(service);
         let Some(stack) = service.and_then(|own| own.spec.annotations.labels.get(STACK_LABEL)) else { return false };
-        let (documents, right) = (self.documents(), Right::new(RightKind::Label, PROXY_LABELS));
-        let is_approved = || {
-            let stored = documents.named(&Stack::path(stack)).and_then(|stored| stored.read::<Stack>().ok());
-            stored.is_some_and(|stored| right.is_in(&stored.rights))
-        };
-        let tokens = documents.named_with_prefix(document::Kind::Token.resource());
-        let mut holders = tokens.chain(documents.named(&Follow::path(stack)));
-        holders.any(|holder| stacks_held_by(holder).contains(stack)) && !is_approved()
+        let stored = self.documents().named(&Stack::path(stack));
+        stored.is_some_and(|stored| stored.read::<Stack>().ok().is_none_or(|stack| stack.distrusts_images()))
     }
 
     fn volumes_of(&self, node: NodeId) -> VolumeOrders {

@@ -7,7 +7,9 @@ use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::ClaimRecord;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::points::folder_name;
-use skep_proto::model::stack::storage::{ORDINAL, Origin, SLOT, StackStorage, Storage, StorageKind};
+use skep_proto::model::stack::storage::{
+    ORDINAL, Origin, SLOT, StackStorage, Storage, StorageKind, without_generation,
+};
 use skep_proto::model::{Document, DocumentId, NodeId, ServiceMode, ServiceSpec};
 
 use crate::state::ClusterState;
@@ -167,7 +169,7 @@ pub fn storage<'a>(services: impl Iterator<Item = &'a ServiceSpec>) -> Vec<Stora
 /// The storage of a [`ClaimRecord`], if its claim still `exists`.
 pub fn claim(record: &Document, exists: impl Fn(DocumentId) -> bool) -> Option<Storage> {
     let ClaimRecord { claim, volume, .. } = record.read().ok()?;
-    let name = volume.strip_prefix(record.namespace())?.strip_prefix('_')?.to_owned();
+    let name = without_generation(&volume).strip_prefix(record.namespace())?.strip_prefix('_')?.to_owned();
     let (kind, origin) = (StorageKind::Volume(volume), Origin::Containers);
     exists(claim.parse().ok()?).then_some(Storage { name, kind, origin, mounts: BTreeSet::new(), is_replaced: false })
 }

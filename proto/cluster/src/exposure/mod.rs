@@ -105,7 +105,7 @@ struct Facts<'a> {
 }
 
 impl Exposure {
-    /// Of the stacks with services and the namespaces with backups, by name. A document that cannot be read is a finding of its own.
+    /// Of the stacks with services or a restore, and of the namespaces with backups, by name. A document that cannot be read is a finding of its own.
     pub fn of_all(state: &dyn ClusterState) -> Vec<Self> {
         let (services, mut stacks) = (state.services(), BTreeMap::<_, Vec<_>>::new());
         for spec in services.iter().map(|service| &service.spec) {
@@ -114,7 +114,10 @@ impl Exposure {
             }
         }
         let points = state.documents(&Kind::Points.prefix());
-        for name in points.iter().map(|one| one.namespace()).filter(|name| is_namespace(state, name)) {
+        let is_restored = |name: &str| state.points(name).is_ok_and(|points| points.is_restoring());
+        for name in
+            points.iter().map(|one| one.namespace()).filter(|name| is_namespace(state, name) || is_restored(name))
+        {
             stacks.entry(name).or_default();
         }
         if stacks.is_empty() {

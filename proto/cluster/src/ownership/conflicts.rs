@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::model::Document;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::TokenRecord;
 use skep_proto::model::follow::Follow;
@@ -59,22 +58,15 @@ pub fn conflicts(state: &dyn ClusterState) -> Vec<Conflict> {
 
 /// Those of limited tokens and of repositories, and the namespaces in which an account is an admin or an editor.
 fn held_stacks(state: &dyn ClusterState) -> BTreeSet<String> {
-    let holders = [Kind::Token, Kind::Follow].into_iter().flat_map(|kind| state.documents(&kind.prefix()));
+    let tokens = state.documents(&Kind::Token.prefix()).into_iter().filter_map(|one| one.read::<TokenRecord>().ok());
+    let mut follows = state.documents(&Kind::Follow.prefix());
+    follows.retain(|one| one.read::<Follow>().is_ok_and(|follow| !follow.source.is_admin));
     let mut bindings = state.documents("rolebindings.rbac.authorization.k8s.io/");
     bindings.retain(|one| {
         one.object().is_ok_and(|binding| {
             matches!(binding["roleRef"]["name"].as_str(), Some("admin" | "edit" | "cluster-admin"))
         })
     });
-    let namespaces = bindings.iter().map(|one| one.namespace().to_owned());
-    holders.flat_map(|holder| stacks_held_by(&holder)).chain(namespaces).collect()
-}
-
-/// The stacks that the document of a token or of a followed repository is limited to.
-pub fn stacks_held_by(holder: &Document) -> Vec<String> {
-    if Kind::of(holder) == Some(Kind::Token) {
-        return holder.read::<TokenRecord>().map(|token| token.stacks).unwrap_or_default();
-    }
-    let is_limited = holder.read::<Follow>().is_ok_and(|follow| !follow.source.is_admin);
-    Vec::from_iter(is_limited.then(|| holder.namespace().to_owned()))
+    let namespaces = follows.iter().chain(&bindings).map(|one| one.namespace().to_owned());
+    tokens.flat_map(|token| token.stacks).chain(namespaces).collect()
 }

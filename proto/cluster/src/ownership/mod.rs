@@ -20,7 +20,7 @@ use skep_proto::model::service::{PortConfig, Protocol};
 use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::model::{Labels, Node};
 
-pub use self::conflicts::{Conflict, conflicts, stacks_held_by};
+pub use self::conflicts::{Conflict, conflicts};
 use self::hosts::Hosts;
 pub use self::volumes::Copies;
 use self::volumes::Volumes;
@@ -29,8 +29,6 @@ use crate::state::ClusterState;
 /// Any other port may be that of a server on the nodes, whose connections it would take. Admission gives each port to
 /// one service.
 pub const PORTS: RangeInclusive<u16> = 30000..=32767;
-/// The subject of the right to labels that a Traefik of another stack reads.
-pub const PROXY_LABELS: &str = "traefik.*";
 
 /// Something that a change takes, and that may be another's.
 #[derive(Debug, Clone, PartialEq, Eq)]

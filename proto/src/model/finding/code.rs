@@ -227,6 +227,8 @@ codes! {
         BackupsEnded(Volume): "warning",
         /// The volume of a claim has started empty within the past day, although a target has earlier data of that claim.
         EmptyBesideBackups(Stack): "warning",
+        /// A restore has stopped its stack, and waits for a node that is down.
+        StackRestoreWaits(Stack): "failed",
         /// The last restore of a stack has failed within the past hour.
         StackRestoreFailed(Stack): "warning",
         /// A volume has a schedule, but no target that exists.

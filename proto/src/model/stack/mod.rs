@@ -11,7 +11,7 @@ pub mod variables;
 use serde::{Deserialize, Serialize};
 
 use self::policy::Policy;
-use self::rights::Rights;
+use self::rights::{PROXY_LABELS, Right, RightKind, Rights};
 use self::storage::StackStorage;
 use self::variables::Variables;
 use super::document::{Kind, Stored};
@@ -40,6 +40,10 @@ pub struct Stack {
     /// The index of the log at which a user last emptied some of its storage; 0 for never.
     #[serde(default, skip_serializing_if = "is_default")]
     pub emptied_at: u64,
+    /// A limited token or a repository has chosen its images, or they are those of the stack that it is a copy of. That
+    /// outlasts the token, because its images do.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has_foreign_images: bool,
 }
 
 /// The parts of a [`Stack`] that an apply replaces.
@@ -61,6 +65,11 @@ impl Stack {
         service.spec_version < self.emptied_at
     }
 
+    /// Whether its containers must not inherit the labels of their images that reach outside of them.
+    pub fn distrusts_images(&self) -> bool {
+        self.has_foreign_images && !Right::new(RightKind::Label, PROXY_LABELS).is_in(&self.rights)
+    }
+
     pub fn new(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
     }
@@ -75,6 +84,7 @@ impl Stack {
         if self.variables.is_empty() && self.rights.is_empty() {
             (self.variables, self.rights) = (saved.variables.clone(), &saved.rights - &self.revoked);
         }
+        self.has_foreign_images |= saved.has_foreign_images;
         if self.protection.is_none() {
             (self.protection, self.protection_in_file) = (saved.protection.clone(), saved.protection_in_file.clone());
         }

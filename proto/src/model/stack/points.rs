@@ -48,7 +48,7 @@ pub struct Points {
     pub empty_starts: BTreeMap<String, EarlierBackup>,
 }
 
-/// What a restore asks of the planner of the namespace.
+/// What a restore asks of the planner of the namespace. It ends when the services of the pods exist again.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Interruption {
     /// No pod runs. That outlasts a restore which has replaced only some of the data.
@@ -88,9 +88,15 @@ pub struct Job {
     /// Of a restore: the records of the parts that stay as they are, because other stacks write to them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub shared: BTreeSet<String>,
-    /// Of a restore: the paths of the namespace's objects that it neither writes nor removes.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub kept: BTreeSet<String>,
+    /// Of a restore, once it has replaced the data: the paths of the objects that it neither writes nor removes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<BTreeSet<String>>,
+    /// The namespace was stopped before this job began, so an earlier restore has replaced some of its data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub found_stopped: bool,
+    /// Of a restore that replaces the data: the host name of a lost node that has not finished its share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_node: Option<String>,
     /// For display.
     pub notes: Vec<String>,
     pub error: Option<String>,
@@ -183,8 +189,14 @@ impl Points {
         self.running().is_some_and(|job| matches!(job.work, Work::Restore(_)))
     }
 
+    /// Whether a restore keeps the pods of the namespace from running.
+    pub fn is_stopped(&self) -> bool {
+        self.interruption.as_ref().is_some_and(|interruption| interruption.is_stopped)
+    }
+
     pub fn begin(&mut self, work: Work) {
         let number = self.job.as_ref().map_or(0, |last| last.number) + 1;
+        let found_stopped = self.is_stopped();
         self.previous = self.job.replace(Job {
             number,
             work,
@@ -192,10 +204,23 @@ impl Points {
             nodes: BTreeMap::new(),
             routes: BTreeMap::new(),
             shared: BTreeSet::new(),
-            kept: BTreeSet::new(),
+            kept: None,
+            found_stopped,
+            lost_node: None,
             notes: Vec::new(),
             error: None,
         });
+    }
+}
+
+impl Job {
+    /// Why it makes no progress, and what to do.
+    pub fn obstacle(&self) -> Option<String> {
+        let node = self.lost_node.as_ref().filter(|_| self.stage == Stage::Replacing)?;
+        Some(format!(
+            "the restore waits for node {node}, which is down: start it, or make sure that it is off and restore again \
+             with --node-is-off"
+        ))
     }
 }
 

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::command_line::quote;
 
+/// The subject of the right to labels that a Traefik of another stack reads.
+pub const PROXY_LABELS: &str = "traefik.*";
+
 pub type Rights = BTreeSet<Right>;
 
 /// Written as `KIND:SUBJECT`. It holds for exactly that subject.

@@ -152,7 +152,12 @@ impl Storage {
                 let is_own =
                     mount.volume.as_ref().is_some_and(|options| options.labels.get(STACK_LABEL) == Some(stack));
                 let origin = if is_own { Origin::Containers } else { Origin::External };
-                (in_file(volume), StorageKind::Volume(volume.to_owned()), origin)
+                let is_claim = spec.is_of_kubectl() && !volume.contains(ORDINAL);
+                (
+                    in_file(if is_claim { without_generation(volume) } else { volume }),
+                    StorageKind::Volume(volume.to_owned()),
+                    origin,
+                )
             }
         };
         Some(Self { name, kind, origin, mounts: [MountPoint::of(spec, mount)].into(), is_replaced: false })
@@ -180,7 +185,7 @@ impl Storage {
     pub fn name_of<'a>(&'a self, volume: &'a str) -> &'a str {
         let of_members = self.volume().filter(|own| own.contains(ORDINAL));
         let prefix = of_members.and_then(|own| own.strip_suffix(&self.name));
-        prefix.and_then(|prefix| volume.strip_prefix(prefix)).unwrap_or(&self.name)
+        prefix.and_then(|prefix| volume.strip_prefix(prefix)).map_or(&self.name, without_generation)
     }
 
     pub fn is_relative(&self) -> bool {
@@ -219,6 +224,11 @@ impl MountPoint {
     pub fn is_like(&self, other: &Self) -> bool {
         (&self.target, &self.image) == (&other.target, &other.image)
     }
+}
+
+/// `shop_data` for `shop_data.2`, the volume of the second claim `data`. A dash replaces each dot of a claim's own name.
+pub fn without_generation(volume: &str) -> &str {
+    volume.split_once('.').map_or(volume, |(first, _)| first)
 }
 
 /// Whether the source of a mount is the volume, in any slot.

@@ -53,7 +53,7 @@ record!(AssignedTask {
     recorded_volumes,
     awaited,
     owns_names,
-    has_holder
+    distrusts_images
 });
 record!(AwaitedPorts { ports, timeout, published, pages });
 

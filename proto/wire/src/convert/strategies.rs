@@ -379,7 +379,7 @@ structs! {
     Assignments { index, complete, changes, prune_specs, positions, kept }
     SpecKey { service, version }
     AssignedSpec { key, service_name, service_labels, task, ports }
-    AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited, owns_names, has_holder }
+    AssignedTask { id, spec, slot, desired, observed, attachments, pod, recorded_volumes, awaited, owns_names, distrusts_images }
     AssignedFile { id, content }
     FileContent { data, template }
     OpenStream { manager, nonce }

@@ -42,7 +42,7 @@ fn interrupt(cluster: &mut Cluster, interruption: Option<Interruption>) {
 fn restore(cluster: &mut Cluster, saved: &SavedObjects) -> String {
     let review = Recovery.review(&cluster.world().0, saved).expect("it can be restored");
     interrupt(cluster, Some(Interruption { is_stopped: true, ..Interruption::default() }));
-    for (_, step) in Recovery.restore(&cluster.world().0, saved, &review.kept).expect("it can be read") {
+    for step in Recovery.restore(&cluster.world().0, saved, &review.kept).expect("it can be read") {
         // The collector may have been quicker.
         if !matches!(step, Step::RemoveDocument(id, Version(0)) if cluster.world().0.document_with(id).is_none()) {
             cluster.apply(step);
@@ -86,23 +86,24 @@ async fn members_return_to_their_volumes_after_the_namespace_was_deleted_and_on_
 }
 
 #[tokio::test]
-async fn later_objects_go_and_later_claims_stay() {
+async fn later_objects_go_and_later_claims_and_secrets_stay_also_if_those_own_them() {
     let mut cluster = namespace().await;
     apply(&mut cluster, "Deployment", "web", json!({})).await;
     let (saved, uid) = (save(&cluster), get(&cluster, "Deployment", "web")["metadata"]["uid"].clone());
     apply(&mut cluster, "Deployment", "web", json!({"spec": {"replicas": 3}})).await;
-    for kind in ["Deployment", "Secret", "PersistentVolumeClaim", "Lease"] {
-        apply(&mut cluster, kind, "later", json!({})).await;
+    apply(&mut cluster, "Deployment", "later", json!({})).await;
+    let owner = get(&cluster, "Deployment", "later")["metadata"]["uid"].take();
+    let owners = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "later", "uid": owner}]);
+    for kind in ["Secret", "PersistentVolumeClaim", "Lease"] {
+        apply(&mut cluster, kind, "later", json!({"metadata": {"ownerReferences": owners}})).await;
     }
-    assert_eq!(
-        restore(&mut cluster, &saved),
-        "not in the backup, and removed: deployments.apps/later and secrets/later"
-    );
+    apply(&mut cluster, "Secret", "v2", json!({"type": "helm.sh/release.v1"})).await;
+    assert_eq!(restore(&mut cluster, &saved), "not in the backup, and removed: deployments.apps/later and secrets/v2");
     let web = get(&cluster, "Deployment", "web");
     assert_eq!((&web["spec"]["replicas"], &web["metadata"]["uid"]), (&json!(1), &uid));
     assert_eq!(web["status"]["observedGeneration"], 3);
     let left = ["Deployment", "Secret", "PersistentVolumeClaim", "Lease"].map(|kind| has(&cluster, kind, "later"));
-    assert_eq!((left, cluster.service("shop_later")), ([false, false, true, true], None));
+    assert_eq!((left, cluster.service("shop_later")), ([false, true, true, true], None));
 }
 
 #[tokio::test]
@@ -122,7 +123,9 @@ async fn a_job_runs_again_only_if_it_has_finished_after_the_backup() {
     assert_eq!(runs(&cluster), [Some(0), Some(1)]);
     let mut new = Cluster::default();
     restore(&mut new, &saved);
+    apply(&mut new, "Job", "early", json!({"metadata": {"labels": {"chart": "2"}}})).await;
     assert_eq!(runs(&new), [None, Some(1)]);
+    assert_eq!(get(&new, "Job", "early")["status"]["succeeded"], 1);
 }
 
 #[tokio::test]
@@ -154,9 +157,13 @@ async fn a_revoked_right_stays_revoked_and_a_deleted_account_returns_without_its
         apply(&mut cluster, "RoleBinding", name, json!({"subjects": subjects})).await;
     }
     let (saved, uid) = (save(&cluster), get(&cluster, "ServiceAccount", "app")["metadata"]["uid"].clone());
-    for (kind, name) in [("RoleBinding", "ci"), ("RoleBinding", "app"), ("ServiceAccount", "app")] {
+    for (kind, name) in [("RoleBinding", "app"), ("ServiceAccount", "app")] {
         delete(&mut cluster, kind, name).await;
     }
+    let mut with_holder = cluster.clone();
+    restore(&mut with_holder, &saved);
+    assert!(!has(&with_holder, "RoleBinding", "app"), "ci may have deleted the account to get its binding back");
+    delete(&mut cluster, "RoleBinding", "ci").await;
     assert!(restore(&mut cluster, &saved).ends_with("guard: rolebindings.rbac.authorization.k8s.io/ci"));
     assert_eq!(["ci", "app"].map(|name| has(&cluster, "RoleBinding", name)), [false, true]);
     assert!(has(&cluster, "ServiceAccount", "app") && get(&cluster, "ServiceAccount", "app")["metadata"]["uid"] != uid);
@@ -183,6 +190,36 @@ async fn guards_that_are_newer_than_the_backup_stay() {
     let before = guards(&cluster);
     restore(&mut cluster, &saved);
     assert_eq!(guards(&cluster), before);
+}
+
+#[tokio::test]
+async fn a_deleted_cluster_role_and_a_host_below_a_guarded_wildcard_do_not_return() {
+    let mut cluster = namespace().await;
+    apply(&mut cluster, "ClusterRole", "own", json!({})).await;
+    let subjects = json!([{"kind": "ServiceAccount", "name": "default", "namespace": "shop"}]);
+    apply(&mut cluster, "RoleBinding", "own", json!({"roleRef": {"name": "own"}, "subjects": subjects})).await;
+    apply(&mut cluster, "Ingress", "admin.shop.test", json!({})).await;
+    let saved = save(&cluster);
+    delete(&mut cluster, "ClusterRole", "own").await;
+    delete(&mut cluster, "Ingress", "admin.shop.test").await;
+    let mut rules = example(known("Ingress"), "web")["spec"]["rules"].take();
+    rules[0]["host"] = "*.shop.test".into();
+    let guard = json!({"annotations": {"nginx.ingress.kubernetes.io/allowlist-source-range": "192.0.2.0/24"}});
+    apply(&mut cluster, "Ingress", "web", json!({"metadata": guard, "spec": {"rules": rules}})).await;
+    restore(&mut cluster, &saved);
+    let left = [("ClusterRole", "own"), ("Ingress", "admin.shop.test"), ("Ingress", "web")];
+    assert_eq!(left.map(|(kind, name)| has(&cluster, kind, name)), [false, false, true]);
+}
+
+#[tokio::test]
+async fn a_pod_that_the_namespace_forbids_today_refuses_the_restore() {
+    let mut cluster = namespace().await;
+    apply(&mut cluster, "Deployment", "web", json!({"spec": {"template": {"spec": {"hostPID": true}}}})).await;
+    let saved = save(&cluster);
+    delete(&mut cluster, "Deployment", "web").await;
+    let level = json!({"labels": {"pod-security.kubernetes.io/enforce": "baseline"}});
+    apply(&mut cluster, "Namespace", "shop", json!({"metadata": level})).await;
+    assert!(Recovery.check(&cluster.world().0, &saved).unwrap_err().to_string().contains("host namespaces"));
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use http::Method;
 use serde_json::Value;
-use skep_backend::exposure::Exposure;
+use skep_backend::exposure::{Exposure, OBJECTS};
 use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::backup::BackupList;
 use skep_proto::model::recovery::SnapshotList;
@@ -167,9 +167,17 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
         None => find_backup(client, &stack, &flags).await?,
     };
     let is_whole = flags.path.is_empty();
-    if !flags.yes && has_anything(client, into).await? {
+    let rows = match client.get::<Exposure>(&route(into)).await {
+        Err(error) if is_not_found(&error) => Vec::new(),
+        exposure => exposure?.data,
+    };
+    if !flags.yes && (!rows.is_empty() || has_anything(client, into).await?) {
         let replaced = if is_whole { format!("The services and the data of {into}") } else { flags.path.join(", ") };
-        let warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
+        let mut warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
+        if is_whole && rows.iter().any(|row| row.name == OBJECTS) {
+            warning +=
+                &format!(" The present objects of kubectl will not, unless you run `skep stack backup {into}` first.");
+        }
         ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
     } else {
         eprintln!("Restoring {what}.");
@@ -241,6 +249,9 @@ async fn find_snapshots(client: &Client, stack: &str, name: &str) -> anyhow::Res
 }
 
 pub fn activity(job: &Job) -> String {
+    if let Some(obstacle) = job.obstacle() {
+        return obstacle;
+    }
     match (job.stage, &job.work) {
         (Stage::Preparing, Work::Backup { .. }) => "a backup waits until no release or move is in progress",
         (Stage::Preparing, Work::Restore(_)) => "reading the backup",
@@ -268,14 +279,10 @@ async fn fetch(client: &Client, stack: &str, target: Option<&str>) -> anyhow::Re
     Ok(list)
 }
 
-/// Whether the stack has services, storage or objects of kubectl.
+/// Whether the stack has services or storage.
 async fn has_anything(client: &Client, stack: &str) -> anyhow::Result<bool> {
     let storage: Vec<serde::de::IgnoredAny> = client.get(&format!("/skep/stacks/{}/storage", encode(stack))).await?;
-    let has_objects = match client.get::<Exposure>(&route(stack)).await {
-        Err(error) if is_not_found(&error) => false,
-        exposure => !exposure?.data.is_empty(),
-    };
-    Ok(has_objects || !storage.is_empty() || !service_names(client, stack).await?.is_empty())
+    Ok(!storage.is_empty() || !service_names(client, stack).await?.is_empty())
 }
 
 async fn service_names(client: &Client, stack: &str) -> anyhow::Result<BTreeSet<String>> {

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use clap::Args;
 use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
 use skep_proto::model::Timestamp;
-use skep_proto::model::backup::TargetSummary;
+use skep_proto::model::backup::{BackupHistory, TargetSummary};
 use skep_proto::model::protection::Protection;
 use skep_proto::model::stack::points::Work;
 use skep_proto::model::stack::policy::{OPTIONS, Policy};
@@ -121,7 +121,10 @@ pub async fn protect(flags: ProtectFlags, client: &Client) -> anyhow::Result<()>
         return show(&exposure, None);
     }
     costs(&exposure).iter().for_each(|line| eprintln!("{}", printable(line)));
-    if wants_backups(&exposure) && exposure.points.running().is_none() && exposure.points.history.failure.is_some() {
+    // A schedule that has begun already makes no first backup.
+    let BackupHistory { scheduled_since, last, failure, .. } = &exposure.points.history;
+    let lacks_backup = failure.is_some() || (last.is_none() && scheduled_since.0 > 0);
+    if wants_backups(&exposure) && exposure.points.running().is_none() && lacks_backup {
         client
             .post(&format!("{}/job", route(&stack)), &Work::Backup { target: String::new(), is_scheduled: true })
             .await?;

@@ -51,7 +51,9 @@ pub fn save(state: &State, point: &PointRun, rng: &mut dyn RngCore) -> Result<(G
 /// # Errors
 /// [`ProtectionError`].
 pub fn fetch(state: &State, part: &PartRestore, env: &mut Env<'_>) -> Result<Option<Group>, ProtectionError> {
-    let is_it = |recovery: &Recovery| recovery.held_for.is_some() && recovery.origin.as_ref() == Some(&part.origin);
+    let is_it = |recovery: &Recovery| {
+        recovery.held_for.is_some() && !recovery.is_last && recovery.origin.as_ref() == Some(&part.origin)
+    };
     if state.volumes_named(&part.name).iter().any(|record| record.recovery.as_ref().is_some_and(is_it)) {
         return Ok(None);
     }

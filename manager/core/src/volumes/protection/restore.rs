@@ -14,7 +14,7 @@ use crate::placement::targets::Targets;
 use crate::reconcile::Env;
 use crate::store::{Change, Group, ServiceRef, State};
 use crate::volumes::epochs::Epochs;
-use crate::volumes::group::VolumeGroup;
+use crate::volumes::group::{VolumeGroup, is_lost};
 use crate::volumes::moves::request::{self as moves, MoveError};
 use crate::volumes::recorder::new_record;
 
@@ -69,7 +69,11 @@ pub(super) fn begin(
 ) -> Result<Group, ProtectionError> {
     let is_moving = record.moving.as_ref().is_some_and(|moving| moving.phase != MovePhase::Waiting);
     // An automatic failover waits for its standbys for ever, and they may be lost too.
-    let waiting = record.recovery.as_ref().filter(|recovery| !recovery.requested && !recovery.is_last);
+    // So does a restore whose node is lost in the last phase.
+    let is_off = |node| request.node_is_off && state.nodes().get(node).is_some_and(|node| is_lost(node));
+    let is_given_up = |recovery: &Recovery| recovery.origin.is_some() && recovery.to.is_some_and(is_off);
+    let waiting =
+        record.recovery.as_ref().filter(|recovery| (!recovery.requested && !recovery.is_last) || is_given_up(recovery));
     let is_recovering = record.recovery.is_some() && waiting.is_none();
     if is_moving || is_recovering || (record.moving.is_some() && !failover::may_run(state, record)) {
         return Err(ProtectionError::Busy(record.name().to_owned()));
