@@ -10,17 +10,20 @@ use skep_observe::overview::Overview;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::finding::Object;
 use skep_proto::model::kube::details::PodDetails;
-use skep_proto::model::{Availability, Node, NodeState, Task, TaskState};
+use skep_proto::model::{Availability, Node, NodeId, NodeState, Task, TaskState, Timestamp};
 
 use super::Invariant;
-use super::justified_stops::DELAY;
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::work::specs::stateful_set_of;
 use crate::world::World;
 use crate::{sys, trace};
 
-pub struct MemberDistance;
+#[derive(Default)]
+pub struct MemberDistance {
+    /// Since when each node has taken tasks.
+    available_since: BTreeMap<NodeId, Timestamp>,
+}
 
 impl Invariant for MemberDistance {
     fn name(&self) -> &'static str {
@@ -28,6 +31,8 @@ impl Invariant for MemberDistance {
     }
 
     fn on_state(&mut self, _: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
+        let since = |node: &Node| (node.id, self.available_since.get(&node.id).copied().unwrap_or(after.now()));
+        self.available_since = available(after).map(since).collect();
         let is_placed = |task: &&Task| task.node.is_some() && before.task(task.id).is_none_or(|old| old.node.is_none());
         for task in members(after).filter(is_placed) {
             let others = members(after).filter(|other| other.service == task.service && other.slot != task.slot);
@@ -36,14 +41,12 @@ impl Invariant for MemberDistance {
                 others.first().inspect(|_| trace::reach(Situation::MembersApart));
                 continue;
             };
-            // The scheduler may have decided before a node became free, and it avoids nodes where tasks have failed.
+            // The scheduler has seen what was so when the task was created. It avoids nodes where tasks have failed.
+            let created_at = task.meta.created_at;
             let was_free = |node: &&Node| {
-                let is_old = |task: &Task| {
-                    matches!(task.status.state, TaskState::Shutdown) && after.now().since(task.meta.updated_at) > DELAY
-                };
+                let has_left = |own: &Task| own.status.state == TaskState::Shutdown && own.meta.updated_at < created_at;
                 let mut own = members(after).filter(|other| other.service == task.service);
-                after.now().since(node.meta.updated_at) > DELAY
-                    && own.all(|own| own.node != Some(node.id) || is_old(own))
+                self.available_since[&node.id] < created_at && own.all(|own| own.node != Some(node.id) || has_left(own))
             };
             let has_failed_before = members(after).any(|own| own.status.state == TaskState::Failed);
             let free = available(after).find(was_free).filter(|_| !has_failed_before).map(|node| node.id);

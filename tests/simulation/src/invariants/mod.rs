@@ -74,7 +74,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<one_task_per_slot::OneTaskPerSlot>::default(),
         Box::<one_holder::OneHolder>::default(),
         Box::new(one_address::OneAddress),
-        Box::new(member_distance::MemberDistance),
+        Box::<member_distance::MemberDistance>::default(),
         Box::<one_start::OneStart>::default(),
         Box::<own_secrets::OwnSecrets>::default(),
         Box::<update_parallelism::UpdateParallelism>::default(),

@@ -132,14 +132,22 @@ impl Client {
     }
 
     pub(super) async fn apply_manifest(&mut self) -> Outcome {
-        let (state, is_set) = (self.control.current_state().await?, self.rng.random::<bool>());
+        let is_set = self.rng.random::<bool>();
         let name = pick(if is_set { &STATEFUL_SETS } else { &DEPLOYMENTS }, &mut self.rng);
         let path = Document::path(WORKLOADS[usize::from(is_set)], "default", name);
-        let stored = state.document(&path);
-        if let Some(stored) = stored.as_ref().filter(|_| self.rng.random_ratio(1, 4)) {
+        if let Some(stored) = self.control.current_state().await?.document(&path)
+            && self.rng.random_ratio(1, 4)
+        {
             self.announce(format_args!("remove {name}"));
             return self.control.remove_document(stored.id, stored.meta.version).await;
         }
+        self.apply_workload(name, None).await
+    }
+
+    pub(super) async fn apply_workload(&mut self, name: &str, replicas: Option<usize>) -> Outcome {
+        let (state, is_set) = (self.control.current_state().await?, STATEFUL_SETS.contains(&name));
+        let path = Document::path(WORKLOADS[usize::from(is_set)], "default", name);
+        let stored = state.document(&path);
         self.announce(format_args!("apply {name}"));
         for (resource, name, object) in specs::of_stateful_sets(&mut self.rng) {
             let path = Document::path(resource, "default", name);
@@ -152,7 +160,11 @@ impl Client {
         // Any growing number is a generation.
         let generation = stored.as_ref().map_or(1, |stored| stored.meta.version.0);
         let workload = if is_set { specs::stateful_set } else { specs::deployment };
-        let content = SecretData(workload(name, generation, &mut self.rng).to_string().into());
+        let mut object = workload(name, generation, &mut self.rng);
+        if let Some(replicas) = replicas {
+            object["spec"]["replicas"] = replicas.into();
+        }
+        let content = SecretData(object.to_string().into());
         self.control.put_document(Draft::new(stored.as_deref(), path, content).into_document()).await.map(drop)
     }
 

@@ -93,6 +93,11 @@ impl Client {
             spec.endpoint.take_if(|_| name != "web");
             is_done(self.control.create_service(spec).await.map(drop))?;
         }
+        // Members that only an operation creates would rarely meet a fault of their node.
+        let nodes = self.control.current_state().await?.nodes();
+        if nodes.iter().all(|node| node.supports(Feature::Members)) {
+            self.apply_workload(specs::STATEFUL_SETS[0], Some(nodes.len() - 1)).await?;
+        }
         Ok(())
     }
 
