@@ -352,6 +352,21 @@ fn a_restore_takes_the_place_of_a_failover_that_waits_for_a_lost_standby() {
 }
 
 #[test]
+fn a_restore_takes_the_place_of_one_whose_node_is_off_in_the_last_phase() {
+    let (mut world, id) = database("");
+    world.recover(latest()).unwrap();
+    world.reports("n1", TransferReport::new("data", world.record().epoch, TransferStage::CaughtUp));
+    world.set_state("n1", NodeState::Down);
+    assert!(world.record().recovery.unwrap().is_last);
+    assert!(matches!(world.recover(latest()), Err(ProtectionError::Busy(_))));
+    world.recover(RecoveryRequest { node: "n3".into(), node_is_off: true, ..latest() }).unwrap();
+    world.reports("n3", TransferReport::new("data", world.record().epoch, TransferStage::CaughtUp));
+    world.has_sealed("n3", &["data"]);
+    assert_eq!(world.homes(id), ["n3"]);
+    assert!(world.record().backups.unwrap().restored_at.0 > 0);
+}
+
+#[test]
 fn a_corrected_origin_is_tried_at_once() {
     let mut world = world();
     world.add_target();
