@@ -67,6 +67,8 @@ skep stack protect shop --off
 skep stack backup shop
 refused 'in progress' skep stack backup shop --cancel
 skep stack restore shop --at 2100-01-01 --node-is-off --yes
+refused 'in progress' skep stack restore shop --cancel
+says shop skep stack backups shop --target offsite
 skep stack backups shop --rm "$(skep stack backups shop --format '{{.ID}}')"
 skep volume backup shop_data
 skep volume restore shop_data --target offsite --as copy
