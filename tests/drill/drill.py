@@ -11,10 +11,12 @@ import threading
 import time
 from pathlib import Path
 
+import faults
 import lab
 from client import Client, Write
 from helm import HelmDrill
 from lab import NODES, Checks, Figures, eventually, run, show, stated_spans, table
+from random_faults import StoresDrill
 
 
 def is_protected() -> bool:
@@ -144,32 +146,38 @@ class Drill(Checks):
         show(f"power after the restore, {node}", self.power(node))
 
 
+# By the folder with its files: its drill, and the parts of that.
+APPLICATIONS: dict[str, tuple[type[Drill | HelmDrill | StoresDrill], list[str]]] = {
+    "shop": (Drill, ["power", "reboot", "restore"]),
+    "chart": (HelmDrill, ["power", "cut", "restore"]),
+    "stores": (StoresDrill, ["faults"]),
+}
+
+
 def main() -> None:
     parser = argparse.ArgumentParser("tests/scripts/drill")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--events", type=int, default=20)
-    parser.add_argument("--helm", action="store_true")
+    parser.add_argument("--application", choices=APPLICATIONS, default="shop")
     parser.add_argument("parts", nargs="*")
     options = parser.parse_args()
-    parts = ["power", "cut", "restore"] if options.helm else ["power", "reboot", "restore"]
+    new_drill, parts = APPLICATIONS[options.application]
     if not set(options.parts) <= set(parts):
         parser.error(f"the parts are {', '.join(parts)}")
 
     work = Path(tempfile.mkdtemp(prefix="drill-", dir=os.environ.get("TMPDIR", "/var/tmp")))
     print(f"The logs are in {work}, and stay after a failure.")
-    application = "chart" if options.helm else "shop"
-    shutil.copytree(Path(__file__).parent / application, work / application)
+    shutil.copytree(Path(__file__).parent / options.application, work / options.application)
     os.environ.update({name: os.path.abspath(os.environ[name]) for name in ("SKEP", "SKEP_SHIM")})
     os.environ.update(lab.S3_KEYS, AWS_EC2_METADATA_DISABLED="true", no_proxy="*", NO_PROXY="*")
     os.environ.update(SKEP_LAB=f"{work}/lab", DOCKER_CONFIG=f"{work}/docker")
     os.environ.pop("DOCKER_CONTEXT", None)
     os.chdir(work)
-    drill: Drill | HelmDrill = HelmDrill() if options.helm else Drill()
-    draw = random.Random(options.seed)
+    drill, draw = new_drill(), random.Random(options.seed)
     try:
         drill.set_up()
         for part in options.parts or parts:
-            if part == "restore":
+            if part == "restore" and not isinstance(drill, StoresDrill):
                 drill.restore()
             else:
                 drill.series(part, options.events, draw)
@@ -178,6 +186,7 @@ def main() -> None:
         for command in "skep doctor", "skep volume ls --cluster", "docker stack ps --no-trunc shop":
             print(run(command, check=False))
     finally:
+        faults.remove_disks()
         lab.down()
         for folder in "minio", "restored":
             shutil.rmtree(folder, ignore_errors=True)

@@ -1,70 +1,23 @@
 """The drill for a PostgreSQL that Helm has installed. A pod on each node writes to the name of its member."""
 
 import itertools
-import json
 import os
 import random
 import shutil
 import statistics
 import threading
 import time
-from contextlib import closing
-from dataclasses import dataclass
-from http.client import HTTPConnection
 from pathlib import Path
-from typing import Any
 
 import lab
-from client import TIMEOUT
-from lab import ERRORS, NODES, Checks, Figures, eventually, run, show, stated_spans, table
-
-BACK_WITHIN = 60
+from lab import NODES, Figures, eventually, run, show, stated_spans, table
+from writers import BACK_WITHIN, Writers
 
 
-@dataclass(frozen=True)
-class Write:
-    number: int
-    node: str
-    sent: float
-    ended: float
-    server: str  # the start time of the PostgreSQL that has acknowledged it; empty if none has
-
-
-class HelmDrill(Checks):
+class HelmDrill(Writers):
     def __init__(self) -> None:
-        self.writes: list[Write] = []
-        self.lost: set[Write] = set()
-        self.addresses: dict[str, str] = {}
+        super().__init__(8080)
         self.rounds = itertools.count(1)
-
-    def ask(self, node: str, method: str, path: str) -> Any:
-        with closing(HTTPConnection(self.addresses[node], 8080, timeout=TIMEOUT)) as connection:
-            connection.request(method, path)
-            return json.load(connection.getresponse())
-
-    def write(self, number: int, node: str) -> None:
-        sent = time.time()
-        try:
-            (server,) = self.ask(node, "POST", f"/{number}")
-        except ERRORS:
-            server = ""
-        self.writes.append(Write(number, node, sent, time.time(), server))
-
-    def keep_writing(self) -> None:
-        for number, node in enumerate(itertools.cycle(NODES)):
-            threading.Thread(target=self.write, args=[number, node], daemon=True).start()
-            time.sleep(0.2)
-
-    def last_failure(self, since: float, nodes: list[str]) -> float:
-        return max([since, *(write.sent for write in list(self.writes) if not write.server and write.node in nodes)])
-
-    def until_served(self, since: float, nodes: list[str]) -> None:
-        """For so long that a hanging request would have failed."""
-        eventually("the pods reach the member", lambda: time.time() - self.last_failure(since, nodes) > TIMEOUT + 4)
-
-    def up(self) -> None:
-        lab.up()
-        self.addresses = {node["name"]: node["address"] for node in json.loads(run("skep lab status --json"))["nodes"]}
 
     def helm(self, command: str) -> None:
         Path("kubeconfig").touch(mode=0o600)
@@ -93,20 +46,6 @@ class HelmDrill(Checks):
 
         eventually("the protection is in force", is_protected)
         self.until_served(since, NODES)
-
-    def newly_lost(self) -> set[Write]:
-        acknowledged = {write for write in list(self.writes) if write.server}
-        rows = set(eventually("the rows are read", lambda: self.ask("m1", "GET", "/")))
-        lost = {write for write in acknowledged if write.number not in rows} - self.lost
-        self.lost |= lost
-        return lost
-
-    def check_one_writer(self, since: float) -> None:
-        """No server acknowledges a write that was sent after a later server has acknowledged one."""
-        writes = [write for write in list(self.writes) if write.server and write.sent > since]
-        first = {server: min(one.ended for one in writes if one.server == server) for server in {one.server for one in writes}}
-        late = [one for one in writes if any(server > one.server and at < one.sent for server, at in first.items())]
-        self.check(not late, f"two servers have written at once: {late}")
 
     def fail(self, part: str, node: str) -> Figures:
         others = [other for other in NODES if other != node]

@@ -100,8 +100,8 @@ def talk_to(node: str) -> None:
     os.environ["DOCKER_HOST"] = f"unix://{os.environ['SKEP_LAB']}/{node}/docker.sock"
 
 
-def up() -> None:
-    run("skep lab up --managers 3 --workers 0 --separate-files --daemon-arg=--kubernetes-addr=0.0.0.0:6443")
+def up(options: str = "--separate-files") -> None:
+    run(f"skep lab up --managers 3 --workers 0 {options} --daemon-arg=--kubernetes-addr=0.0.0.0:6443")
     talk_to("m1")
 
 

@@ -1,0 +1,1 @@
+../../shop/conf/postgres.sh
