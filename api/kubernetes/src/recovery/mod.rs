@@ -105,9 +105,16 @@ impl Object<'_> {
 fn parse(saved: &SavedObjects) -> Result<Vec<Object<'_>>, ControlError> {
     let mut objects = Vec::new();
     for one in &saved.objects {
-        let value = serde_json::from_str(&one.content).ok().filter(|value: &Value| value["metadata"].is_object());
-        let damaged = || format!("the recovery point has a damaged object {}: choose another", one.path);
-        let value = value.ok_or_else(|| ControlError::FailedPrecondition(damaged()))?;
+        let damaged = |why: &str| {
+            let path = &one.path;
+            ControlError::FailedPrecondition(format!(
+                "the recovery point has a damaged object {path} ({why}): choose another"
+            ))
+        };
+        let value: Value = serde_json::from_str(&one.content).map_err(|error| damaged(&error.to_string()))?;
+        if !value["metadata"].is_object() {
+            return Err(damaged("it has no metadata"));
+        }
         objects.push(Object { path: &one.path, uid: &one.uid, value });
     }
     Ok(objects)

@@ -47,8 +47,9 @@ impl Run {
             return Err(failed("the backup has objects of kubectl, which need release 0.6.0 on all managers"));
         }
         self.objects()?.check(state, saved)?;
-        let key =
-            |port: &PortConfig| Some((port.protocol, port.published?)).filter(|_| port.mode == PublishMode::Ingress);
+        let key = |port: &PortConfig| {
+            if port.mode == PublishMode::Ingress { Some((port.protocol, port.published?)) } else { None }
+        };
         let wanted = Vec::from_iter(point.pods.values().flat_map(ServiceSpec::ports).filter_map(key));
         let mut notes = Vec::new();
         for other in state.services().iter().filter(|service| !service.spec.annotations.is_of(&self.stack)) {

@@ -216,7 +216,10 @@ impl Points {
 impl Job {
     /// Why it makes no progress, and what to do.
     pub fn obstacle(&self) -> Option<String> {
-        let node = self.lost_node.as_ref().filter(|_| self.stage == Stage::Replacing)?;
+        if self.stage != Stage::Replacing {
+            return None;
+        }
+        let node = self.lost_node.as_ref()?;
         Some(format!(
             "the restore waits for node {node}, which is down: start it, or make sure that it is off and restore again \
              with --node-is-off"
