@@ -1,6 +1,7 @@
 //! The parts that a node runs in a cluster or alone: images, containers, volumes, its network, and the engine.
 
 mod announce;
+mod boot;
 mod flushes;
 mod host;
 
@@ -182,6 +183,7 @@ impl NodeServices {
             volume_labels: self.volume_labels(),
             gateway_error: String::new(),
             departure: None,
+            boot: boot::number(&self.config.run_dir),
             listeners: Vec::new(),
         }
     }

@@ -150,7 +150,7 @@ class Drill(Checks):
 APPLICATIONS: dict[str, tuple[type[Drill | HelmDrill | StoresDrill], list[str]]] = {
     "shop": (Drill, ["power", "reboot", "restore"]),
     "chart": (HelmDrill, ["power", "cut", "restore"]),
-    "stores": (StoresDrill, ["faults"]),
+    "stores": (StoresDrill, ["faults", "replace"]),
 }
 
 

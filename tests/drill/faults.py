@@ -24,11 +24,17 @@ def mount(node: str) -> None:
     run(f"skep lab exec {node} -- mountpoint {disk(node)[1]}")
 
 
+def add_disk(node: str) -> None:
+    """Boots a node with an empty one."""
+    Path(disk(node)[1]).mkdir(parents=True, exist_ok=True)
+    run(f"mkfs.ext4 -Fqm0 -e remount-ro {disk(node)[0]} 8G")
+    mount(node)
+
+
 def add_disks() -> None:
     for node in NODES:
         run(f"skep lab power-off {node}")
-        run(f"mkfs.ext4 -qm0 -e remount-ro {disk(node)[0]} 2G")
-        mount(node)
+        add_disk(node)
 
 
 def remove_disks() -> None:

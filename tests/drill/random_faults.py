@@ -4,6 +4,7 @@ import itertools
 import os
 import random
 import re
+import shutil
 import statistics
 import subprocess
 import threading
@@ -56,12 +57,13 @@ class StoresDrill(Writers):
     def is_whole(self) -> bool:
         return all(row["Status"] == "Ready" and row["ManagerStatus"] != "Unreachable" for row in table("skep node ls"))
 
-    def settle(self, since: float) -> None:
-        def is_protected() -> bool:
-            rows = volumes()
-            return len(rows) == 5 and all(row["LostWithItsNode"].endswith("takes over") for row in rows)
+    def is_protected(self) -> bool:
+        rows = volumes()
+        has_both = all(re.search(r"m. or m. takes over$", row["LostWithItsNode"]) for row in rows)
+        return self.is_whole() and len(rows) == 5 and has_both
 
-        eventually("the protection is in force", lambda: self.is_whole() and is_protected())
+    def settle(self, since: float) -> None:
+        eventually("the protection is in force", self.is_protected)
         self.until_served(since, NODES)
 
     def event(self, draw: random.Random) -> tuple[str, float, float]:
@@ -70,15 +72,14 @@ class StoresDrill(Writers):
         if activity == "a restore":
             run("skep stack backup shop")
         saved, shown = time.time(), volumes()[0]
-        owner, standby = shown["Node"], shown["LostWithItsNode"].split("; ")[1].split()[0]
+        owner = shown["Node"]
         hits = [(fault, draw.choice([owner, owner, *NODES]))]
         if draw.random() < 1 / 3:
             second = draw.choice([other for other in faults.OF_DISKS if other != fault])
             hits.append((second, draw.choice([node for node in NODES if node != hits[0][1]])))
         sound = [node for node in NODES if all(node != hit for _, hit in hits)]
         lab.talk_to(sound[0])
-        roles = {owner: "the data", standby: "the standby"}
-        title = " and ".join(f"{one.__name__} of {roles.get(node, 'the third')}" for one, node in hits)
+        title = " and ".join(f"{one.__name__} of {'the data' if node == owner else 'a standby'}" for one, node in hits)
 
         command, delay = ACTIVITIES[activity]
         variables = os.environ | {"VERSION": str(next(self.versions))}
@@ -99,7 +100,7 @@ class StoresDrill(Writers):
                 self.check(False, f"writes still fail. Doctor says:\n{run('skep doctor', check=False)}")
         client.wait(600)
         eventually("the node is active", lambda: run(f"skep node update --availability active {owner}"))
-        self.settle(began)
+        self.settle(time.time())
 
         self.check_one_writer(began)
         self.check(not eventually("the stores are read", lambda: [self.ask("m1", "GET", "/torn")])[0], "the stores differ")
@@ -113,7 +114,28 @@ class StoresDrill(Writers):
         self.check(bool(bounds and span <= seconds(bounds[1 if has_ended else 2])), f"more is lost than shown: {shown}")
         return f"{title}, during {activity}", back, span
 
-    def series(self, _part: str, events: int, draw: random.Random) -> None:
+    def replace_server(self) -> None:
+        """The data's node never returns. A new machine gets its name, since the drill knows three."""
+        dead, began = volumes()[0]["Node"], time.time()
+        sound = [node for node in NODES if node != dead]
+        lab.talk_to(sound[0])
+        run(f"skep lab power-off {dead}")
+        self.until_served(began + 15, sound)
+        shutil.rmtree(Path(os.environ["SKEP_LAB"], dead, "root"))
+        faults.add_disk(dead)
+        began = time.time()
+        run(f"skep node rm --force {dead}")
+        join = run("skep swarm join-token manager").split("swarm join")[1].splitlines()[0]
+        run(f"skep --host unix://{os.environ['SKEP_LAB']}/{dead}/docker.sock swarm join {join}")
+        eventually("the protection is whole", self.is_protected)
+        lab.show(f"{dead} is replaced", {"protected after": time.time() - began})
+        self.settle(time.time())
+        self.newly_lost()
+        lab.stated_spans()
+
+    def series(self, part: str, events: int, draw: random.Random) -> None:
+        if part == "replace":
+            return self.replace_server()
         times = []
         for number in range(1, events + 1):
             title, back, span = self.event(draw)

@@ -68,7 +68,15 @@ fn view_of_task(serving: bool) -> EndpointView {
 
 fn peer(index: u16) -> AssignmentChange {
     let (node, data_path) = (NodeId(index.into()), vec![address(1).ip()]);
-    AssignmentChange::PutPeer(Peer { node, index, data_path, wireguard: None, ipv4_only: false, serves_api: false })
+    AssignmentChange::PutPeer(Peer {
+        node,
+        index,
+        data_path,
+        wireguard: None,
+        ipv4_only: false,
+        serves_api: false,
+        boot: 0,
+    })
 }
 
 /// How long a task continues to run after it got its stop together with `change`, in whole seconds.

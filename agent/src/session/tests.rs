@@ -112,7 +112,7 @@ impl World {
 
     async fn add_peer(&self, id: u8) {
         let (node, data_path) = (NodeId(id.into()), vec![address(id).ip()]);
-        let peer = Peer { node, index: 1, data_path, wireguard: None, ipv4_only: false, serves_api: false };
+        let peer = Peer { node, index: 1, data_path, wireguard: None, ipv4_only: false, serves_api: false, boot: 0 };
         let (index, changes) = (self.managers.inner().index, vec![AssignmentChange::PutPeer(peer)]);
         let set = Assignments { index, changes, ..Assignments::default() };
         self.agent.as_ref().unwrap().desired().apply(set).await.unwrap();

@@ -35,6 +35,7 @@ fn peer(id: u128) -> AssignmentChange {
         wireguard: None,
         ipv4_only: false,
         serves_api: false,
+        boot: 0,
     })
 }
 

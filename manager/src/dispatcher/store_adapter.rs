@@ -91,6 +91,9 @@ impl ClusterStore for StoreAdapter {
                     (copy.missing, copy.contact) = (Vec::new(), None);
                 }
             }
+            if !state.supports(Feature::Boots) {
+                changed.description.boot = 0;
+            }
             if !state.supports(Feature::Lineages) {
                 changed.description.volume_labels.clear();
             }

@@ -101,6 +101,10 @@ pub enum Feature {
     MountOrder,
     /// Recovery points have the objects of a namespace, and a volume remembers its last restore.
     NamespacePoints,
+    /// Nodes learn that another one has booted, and abort their connections to its tasks.
+    Boots,
+    /// A stack has a second standby, and its data leaves a node whose disk is full or whose link keeps failing.
+    SecondFaults,
 }
 
 impl Feature {
@@ -144,6 +148,8 @@ impl Feature {
             | Self::MeasuredLoss
             | Self::Reboots
             | Self::NamespacePoints
+            | Self::Boots
+            | Self::SecondFaults
             | Self::MountOrder => 17,
         }
     }

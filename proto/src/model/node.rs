@@ -173,6 +173,8 @@ pub struct NodeDescription {
     pub listeners: Vec<super::listener::Listener>,
     /// Stored since cluster version 16. It stays in the record while the node is away.
     pub departure: Option<Departure>,
+    /// A random number that each boot of the machine changes; 0 if unknown. Stored since cluster version 17.
+    pub boot: u64,
 }
 
 /// A planned stop that a node has announced.
@@ -249,6 +251,16 @@ impl Node {
     /// See [`NodeHealth::host_answers`].
     pub fn host_answers(&self) -> bool {
         self.state == NodeState::Down && self.description.health.as_ref().is_some_and(|health| health.host_answers)
+    }
+
+    /// See [`NodeHealth::disk_full`].
+    pub fn is_full(&self) -> bool {
+        self.description.health.as_ref().is_some_and(|health| health.disk_full)
+    }
+
+    /// Whether it warns of little free space or few free inodes.
+    pub fn is_low_on_disk(&self) -> bool {
+        self.description.problems().iter().any(|problem| matches!(&*problem.check, "storage" | "inodes"))
     }
 
     /// See [`NodeHealth::unready`].

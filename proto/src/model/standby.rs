@@ -124,6 +124,11 @@ impl Lag {
         Self::steps().any(|step| (limit..self.bound).contains(&step))
     }
 
+    /// The age from which a copy is late: a minute for the default interval.
+    pub fn late(interval: Duration) -> Duration {
+        2 * interval + Duration::from_secs(40)
+    }
+
     /// Whether the copy is too old to take over by itself, and also older than its interval explains.
     pub fn is_behind(self, protection: &Protection) -> bool {
         self.exceeds(protection.max_loss.max(Self::step(protection.interval + Self::AHEAD)))

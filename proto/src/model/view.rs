@@ -63,6 +63,8 @@ pub struct Peer {
     pub ipv4_only: bool,
     /// Whether it is a manager that is up and serves the Kubernetes API to pods.
     pub serves_api: bool,
+    /// See [`NodeDescription::boot`](super::NodeDescription::boot).
+    pub boot: u64,
 }
 
 /// The settings of a network that nodes need.

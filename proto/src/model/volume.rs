@@ -50,7 +50,8 @@ pub struct ClusterVolume {
     pub moving: Option<VolumeMove>,
     /// Why the last move did not succeed.
     pub failure: Option<MoveFailure>,
-    /// Its tasks were stopped for a move that did not complete. They may start again although the owner is not active.
+    /// Its tasks were stopped for a move that did not complete. They may start again although the owner is not active,
+    /// or its disk is full.
     pub interrupted: bool,
     pub leftovers: Vec<Leftover>,
     /// The labels for its [`Protection`] that its services had last. This and the following fields are stored since
@@ -77,6 +78,8 @@ pub struct ClusterVolume {
     pub folder: Option<StackPath>,
     /// That of its last failover. Stored since cluster version 17.
     pub reboot: Option<Reboot>,
+    /// When the return of its owner last ended an automatic failover.
+    pub returned_at: Option<Timestamp>,
 }
 
 /// The restart of the stacks whose data a failover has returned to an earlier moment.
@@ -114,6 +117,8 @@ pub struct Inherited {
     pub labels: Labels,
     /// It stays on one node with the other such volumes of the stack, and is copied at the same moments.
     pub is_gathered: bool,
+    /// It gets one standby more than its labels require, if a node has room. Stored since cluster version 17.
+    pub has_spare: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -63,6 +63,10 @@ impl Engine {
         units.len()
     }
 
+    pub fn uses(&self, volume: &str) -> bool {
+        lock(&self.runs).values().any(|run| volumes_of(&run.unit).any(|(name, _)| name == volume))
+    }
+
     /// The open ports in the network namespace of each running container.
     pub fn listening(&self) -> BTreeMap<String, BTreeSet<u16>> {
         let tasks = Vec::from_iter(lock(&self.runs).keys().copied());

@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::containers::Engine;
+use crate::disks::Disk;
 use crate::lock;
 use crate::program::Programs;
 
@@ -43,6 +44,7 @@ pub struct Machine {
     pub name: String,
     pub id: NodeId,
     pub engine: Arc<Engine>,
+    pub disk: Mutex<Disk>,
     cluster: Arc<Cluster>,
     power: Mutex<Power>,
 }
@@ -61,7 +63,14 @@ impl Machines {
             let id = join(name, number, cluster);
             let engine = Engine::new(id, Arc::clone(cluster), Arc::clone(&programs));
             let power = Mutex::new(Power { is_on: false, _tasks: JoinSet::new() });
-            Machine { name: (*name).to_owned(), id, engine, cluster: Arc::clone(cluster), power }
+            Machine {
+                name: (*name).to_owned(),
+                id,
+                engine,
+                disk: Mutex::default(),
+                cluster: Arc::clone(cluster),
+                power,
+            }
         };
         let all = Vec::from_iter(names.iter().zip(1..).map(machine));
         all.iter().for_each(Machine::boot);
@@ -160,7 +169,8 @@ fn record(cluster: &Cluster, batch: &[StatusReport]) {
     });
 }
 
-/// The node's tasks, and the endpoints by which its workers judge other tasks. There is no network, and no volume moves.
+/// The node's tasks, and the endpoints by which its workers judge other tasks. There is no network, and the
+/// [disks](crate::disks) read their orders themselves.
 fn assignments(state: &State, node: NodeId) -> Vec<AssignmentChange> {
     let view: &dyn ClusterView = state;
     let mut changes = vec![AssignmentChange::SetVolumes(Box::default())];

@@ -3,6 +3,7 @@
 mod apply;
 mod cluster;
 mod containers;
+mod disks;
 mod journal;
 mod machine;
 mod program;

@@ -22,6 +22,7 @@ use skep_stack::Stacks;
 
 use crate::apply::{ApplyFlags, Source};
 use crate::cluster::Cluster;
+use crate::disks::Condition;
 use crate::lock;
 use crate::machine::Machines;
 use crate::program::duration;
@@ -55,7 +56,13 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
     let machines = Arc::new(Machines::start(&nodes, &cluster));
     let stacks = Stacks::on(cluster.clone(), Some(machines.clone()), Workers::INLINE);
     let directory = PathBuf::from("/home").join(STACK);
-    let mut shell = Shell { cluster: Arc::clone(&cluster), machines, stacks, directory, files: BTreeMap::new() };
+    let mut shell = Shell {
+        cluster: Arc::clone(&cluster),
+        machines: Arc::clone(&machines),
+        stacks,
+        directory,
+        files: BTreeMap::new(),
+    };
     let steps = async {
         let mut played = Vec::new();
         for step in &script.0 {
@@ -83,6 +90,7 @@ pub async fn play(script: &Script) -> anyhow::Result<Script> {
     tokio::select! {
         biased;
         () = cluster.lead() => unreachable!("the leader never ends"),
+        () = machines.follow_orders(&cluster) => unreachable!("the disks never end"),
         played = steps => played,
     }
 }
@@ -116,6 +124,15 @@ impl Shell {
                     state.tasks_of(service.id).into_iter().find(|task| task.is_ready()).and_then(|task| task.node);
                 self.machines.all.iter().find(|one| Some(one.id) == node).context("it has no ready task")?.lose_power();
             }
+            ["the", "disk", "of", node, ref what @ ..] => {
+                let condition = match what {
+                    ["fails"] => Condition::Failed,
+                    ["is", "full"] => Condition::Full,
+                    ["has", "room"] => Condition::Sound,
+                    _ => bail!("a disk fails, is full or has room"),
+                };
+                self.machines.named(node)?.set_disk(condition, &self.cluster);
+            }
             ["the", "power", "returns"] => {
                 self.machines.all.iter().filter(|one| !one.is_on()).for_each(|one| one.boot())
             }
@@ -138,6 +155,7 @@ impl Shell {
             ["skep", "stack", "ps"] => self.tasks(false),
             ["skep", "stack", "ps", "--nodes"] => self.tasks(true),
             ["skep", "doctor"] => self.findings(),
+            ["skep", "stack", "protection"] => self.protection(),
             ["volumes"] => self.volumes(),
             ["env", service] => self.variables(&in_stack(service))?,
             ["journal", ref services @ ..] => {

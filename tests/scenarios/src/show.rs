@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use skep_backend::Documents;
 use skep_backend::control::ManagerStatus;
+use skep_backend::exposure::Exposure;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
 use skep_proto::model::status::TaskPhase;
@@ -57,6 +58,11 @@ impl Shell {
             }
         }
         lines
+    }
+
+    pub fn protection(&self) -> Output {
+        let (exposure, now) = (Exposure::of(&*self.cluster.state(), STACK), self.cluster.now());
+        exposure.data.iter().map(|one| format!("{} on {}: {}", one.name, one.node, one.loss_with_node(now))).collect()
     }
 
     pub fn findings(&self) -> Output {

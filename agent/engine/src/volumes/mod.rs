@@ -12,6 +12,7 @@
 //! volumes/.standbys/<name>/     standby copies of a group of volumes, by its first name
 //! volumes/.mirrors/<name>/      the consistent copy that backups read
 //! volumes/.trees/<key>/         sent files that read-only copies share (`sent_files/trees.rs`)
+//! volumes/.reserve-<number>     space for handing volumes over from a full disk
 //! volumes/.tmp-<random>         being created or removed; deleted at open
 //! ```
 //! rename(2) creates and removes a volume atomically, so a volume under its name is complete.
@@ -27,6 +28,7 @@ mod plugged;
 mod plugin;
 #[cfg(test)]
 mod plugin_tests;
+mod reserve;
 mod snapshots;
 #[cfg(test)]
 mod tests;

@@ -72,6 +72,7 @@ impl Volumes {
     /// [`VolumeError::NotFound`], [`VolumeError::Storage`].
     pub fn seal(&self, name: &str, epoch: u64) -> Result<(), VolumeError> {
         self.get(name)?;
+        self.make_room();
         write_seal(&self.0.root.join(name), epoch)?;
         self.0.seals().insert(name.to_owned(), epoch);
         Ok(())
@@ -129,6 +130,7 @@ impl Volumes {
             return Ok(());
         }
         self.remove_copy(Shelf::Replicas, name)?;
+        self.make_room();
         let (dir, replica) = (self.0.root.join(name), self.copy_dir(Shelf::Replicas, name)?);
         create_dir(&self.0.shelf(Shelf::Replicas))?;
         self.0.touch(&dir)?;

@@ -140,6 +140,7 @@ impl Inner {
             plan::released_addresses::drained(change),
         );
         self.watch_withdrawn(change);
+        self.abort_rebooted(before, change);
         result.and(deleted)
     }
 
@@ -312,6 +313,7 @@ impl Inner {
             plan::released_addresses::drained(&change),
         );
         self.watch_withdrawn(&change);
+        self.abort_rebooted(&before, &change);
         node.and(tunnel).and(switches).and(sandboxes).and(deleted).and(names)
     }
 

@@ -125,6 +125,7 @@ fn peer(number: u8, host: u8) -> Peer {
         wireguard: None,
         ipv4_only: false,
         serves_api: false,
+        boot: 0,
     }
 }
 

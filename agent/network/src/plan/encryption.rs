@@ -269,6 +269,7 @@ pub(crate) mod tests {
             wireguard: Some(WireGuard { port: 51820, key: [key; 32], next: next.map(|next| [next; 32]) }),
             ipv4_only: false,
             serves_api: false,
+            boot: 0,
         }
     }
 

@@ -207,6 +207,7 @@ mod tests {
             wireguard: None,
             ipv4_only,
             serves_api: false,
+            boot: 0,
         }
     }
 

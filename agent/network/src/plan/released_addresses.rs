@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use skep_proto::model::NetworkId;
 use skep_proto::model::view::{EndpointView, NetworkView};
+use skep_proto::model::{NetworkId, NodeId};
 
 use super::change::Change;
 use crate::config::twin;
@@ -76,6 +76,18 @@ pub fn released(change: &Change<'_>) -> TaskAddresses {
         gone.add(old.without(&addresses_of(new.iter())));
     }
     gone
+}
+
+/// Addresses of the tasks that the view `before` had on other nodes which have booted since.
+pub fn rebooted(before: &NetworkView, change: &Change<'_>, own: Option<NodeId>) -> TaskAddresses {
+    let pairs = change.peers.iter().filter_map(|(old, new)| old.zip(*new));
+    let booted = pairs.filter(|(old, new)| old.boot != new.boot && old.boot != 0 && new.boot != 0);
+    let nodes = BTreeSet::from_iter(booted.map(|(_, new)| new.node).filter(|node| Some(*node) != own));
+    if nodes.is_empty() {
+        return TaskAddresses::default();
+    }
+    let tasks = Vec::from_iter(before.endpoints.values().filter(|endpoint| nodes.contains(&endpoint.node)));
+    addresses_of(tasks.iter())
 }
 
 /// Addresses of new or changed serving tasks. Only these can have taken over a released address.

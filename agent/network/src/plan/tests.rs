@@ -71,7 +71,15 @@ fn world() -> NetworkView {
         let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, u8::try_from(index).unwrap()));
         view.peers.insert(
             node,
-            Peer { node, index, data_path: vec![address], wireguard: None, ipv4_only: false, serves_api: false },
+            Peer {
+                node,
+                index,
+                data_path: vec![address],
+                wireguard: None,
+                ipv4_only: false,
+                serves_api: false,
+                boot: 0,
+            },
         );
     }
     let network = OverlayNetwork {

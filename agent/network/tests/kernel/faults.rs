@@ -78,6 +78,7 @@ async fn only_nodes_of_the_cluster_can_send_into_a_network() {
             wireguard: None,
             ipv4_only: false,
             serves_api: false,
+            boot: 0,
         },
     );
     w.apply().await;
@@ -107,6 +108,26 @@ async fn connections_to_a_removed_task_are_deleted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn idle_connections_to_a_task_of_a_dead_node_are_aborted_and_others_stay() {
+    idle_connections_are_aborted(|w| {
+        let rules = "add table inet dead; add chain inet dead in { type filter hook input priority 0; policy drop; }";
+        run(&format!("nsenter --net={} nft '{rules}'", w.nodes[1].netns.display()));
+        w.view.endpoints.get_mut(&TaskId(2)).unwrap().serving = false;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn idle_connections_to_a_task_that_serves_again_after_a_reboot_are_aborted() {
+    idle_connections_are_aborted(|w| {
+        let node = w.view.endpoints[&TaskId(2)].node;
+        w.view.peers.get_mut(&node).unwrap().boot += 1;
+    })
+    .await;
+}
+
+/// `fault` hits the node of the task 2.
+async fn idle_connections_are_aborted(fault: impl FnOnce(&mut World)) {
     let mut w = World::new(2);
     let net = w.network(1);
     let service = w.service(1, net, "10.0.1.200/24", &[]);
@@ -119,11 +140,7 @@ async fn idle_connections_to_a_task_of_a_dead_node_are_aborted_and_others_stay()
         [&dead, &alive].map(|task| within(&task.netns, || TcpListener::bind("0.0.0.0:80").unwrap()).join());
     let [by_name, direct, other] =
         [200, 20, 30].map(|last| hold_tcp(&client.netns, 40_000 + u16::from(last), [10, 0, 1, last], 80).unwrap());
-    run(&format!(
-        "nsenter --net={} nft 'add table inet dead; add chain inet dead in {{ type filter hook input priority 0; policy drop; }}'",
-        w.nodes[1].netns.display()
-    ));
-    w.view.endpoints.get_mut(&TaskId(2)).unwrap().serving = false;
+    fault(&mut w);
     w.apply().await;
     for connection in [by_name, direct] {
         eventually("the connection is aborted", || connection.take_error().unwrap().is_some());

@@ -156,6 +156,7 @@ async fn a_service_with_a_thousand_tasks_is_loaded_in_one_transaction() {
             wireguard: None,
             ipv4_only: false,
             serves_api: false,
+            boot: 0,
         },
     );
     for number in 0..1000u16 {

@@ -110,7 +110,7 @@ impl World {
             let data_path = vec![IpAddr::V4(address), IpAddr::V6(node6(number))];
             world.view.peers.insert(
                 id,
-                Peer { node: id, index: number, data_path, wireguard, ipv4_only: false, serves_api: false },
+                Peer { node: id, index: number, data_path, wireguard, ipv4_only: false, serves_api: false, boot: 1 },
             );
             world.nodes.push(Node { netns, config, network, netd, address, id });
         }

@@ -143,7 +143,13 @@ impl CopyStore for NodeCopies {
         let mut failure = None;
         loop {
             let (volumes, own) = (self.volumes.runner.volumes.clone(), name.to_owned());
-            let found = skep_io::task::spawn_blocking(move || volumes.check_disk(&own).err()).await.ok().flatten();
+            let check = move || {
+                if let Err(error) = volumes.fill_reserve() {
+                    tracing::debug!(%error, "no space is held back for a handover from a full disk");
+                }
+                volumes.check_disk(&own).err()
+            };
+            let found = skep_io::task::spawn_blocking(check).await.ok().flatten();
             if let (None, Some(new)) = (&failure, &found) {
                 tracing::error!(volume = name, error = %new.error, "the volume's disk does not write: it counts as lost");
             }

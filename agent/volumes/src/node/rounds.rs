@@ -48,6 +48,7 @@ impl Rounds {
         let roots = self.volumes.iter().map(content).collect::<Result<Vec<_>, _>>().map_err(|error| refused(&error))?;
         // It has the clones, and is deleted when this call ends, or else at the next start of the daemon.
         let scratch = self.runner.volumes.draft();
+        self.runner.volumes.make_room();
         let mut primary = Primary::open(&roots, &scratch.dir, Some(&self.tracing), pipe, progress).map_err(failed)?;
         if let Some(why) = primary.untraced() {
             tracing::info!(volume.name = self.volumes[0], %why, "rounds find the changes without the kernel's help");

@@ -267,7 +267,15 @@ impl Protector {
             {
                 report.fail(&error);
             }
-            sleep(pause).await;
+            _ = timeout(pause, self.disk_gets_room()).await;
+        }
+    }
+
+    /// Returns once this node's disk has been full, and no longer is.
+    async fn disk_gets_room(&self) {
+        let mut description = self.describe.subscribe();
+        for is_full in [true, false] {
+            _ = description.wait_for(|own| own.health.as_ref().is_some_and(|health| health.disk_full == is_full)).await;
         }
     }
 

@@ -77,7 +77,7 @@ pub fn code_of_check(name: &str) -> Code {
 
 fn of_node(node: &NodeOverview, problem: &NodeProblem) -> Finding {
     let NodeProblem { check, failed, seen, advice, peers: _ } = problem;
-    let is_full = node.node.description.health.as_ref().is_some_and(|health| health.disk_full);
+    let is_full = node.node.is_full();
     let is_about_disk = matches!(check.as_str(), "storage" | "inodes");
     Finding {
         outcome: if *failed { Outcome::Failed } else { Outcome::Warning },

@@ -1,21 +1,17 @@
 //! Findings about standby copies, and about failovers and restores that have failed.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use skep_proto::command_line::quote;
 use skep_proto::labels::{BACKUP_LABEL, MAX_LOSS_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL};
 use skep_proto::model::ClusterVolume;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding};
-use skep_proto::model::standby::Standby;
+use skep_proto::model::standby::{Lag, Standby};
 use skep_proto::units::format_duration;
 
 use super::{about_volume, volumes};
 use crate::overview::{NodeOverview, Overview};
-
-/// A copy that is this much older than two intervals is late: a minute for the default.
-const LATE: Duration = Duration::from_secs(40);
 
 /// The volumes of a protected stack share their standbys, so a problem that several have is one finding.
 pub fn find_all(overview: &Overview) -> Vec<Finding> {
@@ -42,11 +38,28 @@ fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     let behind = || record.standbys.iter().find_map(|standby| behind(overview, record, standby));
     let down = || record.standbys.iter().find_map(|standby| down(overview, record, standby));
     let standby = if has_owner {
-        missing(overview, record).or_else(failing).or_else(behind).or_else(down)
+        let stale = || failing().or_else(behind).map(|finding| beside_enough_copies(overview, record, finding));
+        missing(overview, record).or_else(stale).or_else(down)
     } else {
         orphaned(overview, record)
     };
     [failed_recovery(overview, record), standby, no_backup(record)].into_iter().flatten().collect()
+}
+
+/// The trouble of a spare standby is only a warning while the required ones are current.
+fn beside_enough_copies(overview: &Overview, record: &ClusterVolume, mut finding: Finding) -> Finding {
+    let Some(inherited) = record.inherited.as_ref().filter(|inherited| inherited.has_spare) else { return finding };
+    let is_current = |standby: &&Standby| {
+        overview.node_of(standby.node).is_some_and(|node| node.has_copy(standby))
+            && behind(overview, record, standby).is_none()
+    };
+    if record.standbys.iter().filter(is_current).count() >= record.protection().standbys {
+        finding.outcome = Outcome::Warning;
+        finding.cause = "Another standby is current, so the stack survives one fault, but not two at once.".into();
+        let command = format!("skep stack protect {} --standbys 1", quote(&inherited.stack));
+        finding.advice.push(Advice::command("If one standby is enough", command));
+    }
+    finding
 }
 
 /// The owner was removed. No other finding says so unless a task waits for the volume.
@@ -130,7 +143,7 @@ fn failing(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Op
 fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
     let (name, protection) = (record.name(), record.protection());
     let node = overview.node_of(standby.node).filter(|node| node.is_ready())?;
-    let (lag, late) = (node.lag(standby)?, 2 * protection.interval + LATE);
+    let (lag, late) = (node.lag(standby)?, Lag::late(protection.interval));
     let (outcome, limit, consequence) = match () {
         () if record.is_busy() => return None,
         () if lag.is_behind(&protection) => {
@@ -219,10 +232,11 @@ fn failed_recovery(overview: &Overview, record: &ClusterVolume) -> Option<Findin
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use skep_proto::model::NodeState;
     use skep_proto::model::finding::Object;
     use skep_proto::model::recovery::{Origin, Recovery};
-    use skep_proto::model::standby::Lag;
     use skep_proto::model::transfer::{TransferReport, TransferStage};
     use skep_proto::model::volume::Inherited;
 
@@ -261,7 +275,7 @@ mod tests {
         let (world, mut record) = cluster();
         record.labels.remove(STANDBY_LABEL);
         let labels = [(STANDBY_LABEL.to_owned(), "2".to_owned())].into();
-        record.inherited = Some(Inherited { stack: "shop".into(), labels, is_gathered: true });
+        record.inherited = Some(Inherited { stack: "shop".into(), labels, is_gathered: true, has_spare: false });
         assert_eq!(problems(&world, &record), ["Failed: The volume data has 1 of 2 standbys: no suitable node"]);
         record.standbys.clear();
         assert_eq!(problems(&world, &record), [""; 0], "the stack has that finding");
@@ -337,7 +351,8 @@ mod tests {
     fn the_volumes_of_a_stack_share_a_finding_that_names_them_all() {
         let (mut world, mut record) = cluster();
         world.node("w1").state = NodeState::Down;
-        record.inherited = Some(Inherited { stack: "shop".into(), labels: Default::default(), is_gathered: true });
+        record.inherited =
+            Some(Inherited { stack: "shop".into(), labels: Default::default(), is_gathered: true, has_spare: false });
         let other = ClusterVolume { path: ClusterVolume::path("files", record.owner), ..record.clone() };
         let mut overview = world.overview();
         overview.volumes.extend([record.into(), other.into()]);

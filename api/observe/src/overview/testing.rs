@@ -62,6 +62,7 @@ pub fn volume(name: &str, owner: &Node, labels: &[(&str, &str)]) -> ClusterVolum
         inherited: None,
         folder: None,
         reboot: None,
+        returned_at: None,
     }
 }
 

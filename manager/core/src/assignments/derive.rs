@@ -290,6 +290,14 @@ pub fn peer(node: &Node) -> Option<Peer> {
     let data_path = node.description.data_path.clone();
     let (wireguard, ipv4_only) = (node.description.wireguard.clone(), node.description.ipv4_only);
     let serves_api = node.manager.is_some() && node.state != NodeState::Down && node.supports(Feature::PodDetails);
-    let peer = Peer { node: node.id, index: node.index, data_path, wireguard, ipv4_only, serves_api };
+    let peer = Peer {
+        node: node.id,
+        index: node.index,
+        data_path,
+        wireguard,
+        ipv4_only,
+        serves_api,
+        boot: node.description.boot,
+    };
     (!peer.data_path.is_empty()).then_some(peer)
 }

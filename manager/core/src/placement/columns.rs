@@ -215,8 +215,7 @@ impl Cache {
                 n.state == NodeState::Ready && n.spec.availability == Availability::Active && !n.is_shutting_down()
             };
             self.ready.set(handle, node.is_some_and(is_ready));
-            let is_full = node.and_then(|n| n.description.health.as_ref()).is_some_and(|health| health.disk_full);
-            self.has_disk_space.set(handle, !is_full);
+            self.has_disk_space.set(handle, !node.is_some_and(Node::is_full));
             self.nano_cpus[at] = node.map_or(0, |n| n.description.nano_cpus);
             self.memory[at] = node.map_or(0, |n| n.description.memory);
             for (class, matches) in &mut self.classes {
@@ -304,7 +303,7 @@ pub(crate) struct Columns {
     leaving: Option<u32>,
     /// Generic resources that this task releases, by node and kind.
     left: BTreeMap<(u32, String), u64>,
-    /// The task that is being placed may start on a node that is drained or paused.
+    /// The task that is being placed may start on a node that is drained, paused or full.
     pub ignores_availability: bool,
 }
 
@@ -361,7 +360,9 @@ impl Columns {
             alive.and(&cache.ready)
         };
         refused.add(Filter::Ready, unavailable);
-        refused.add(Filter::Disk, alive.and(&cache.has_disk_space));
+        if !self.ignores_availability {
+            refused.add(Filter::Disk, alive.and(&cache.has_disk_space));
+        }
         if spec.nano_cpus > 0 || spec.memory > 0 || spec.generic().next().is_some() {
             refused.add(Filter::Resources, alive.retain(|handle| self.has_room(state, handle, spec)));
         }

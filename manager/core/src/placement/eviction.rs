@@ -57,12 +57,13 @@ pub fn must_stop(state: &State, row: &TaskRow, node: &Node) -> bool {
     any_record(state, row, node, is_stopping)
 }
 
-/// Whether a task may start on a node that is not active, because a failed move has stopped the task before it.
+/// Whether a task may start on a node that is not active, because a failed move has stopped the task before it. A full
+/// node takes it only if the volume has failed to leave.
 pub fn may_return(state: &State, row: &TaskRow, node: &Node) -> bool {
-    any_record(state, row, node, |record| record.interrupted)
+    any_record(state, row, node, |record| record.interrupted && (!node.is_full() || record.recovery_failure.is_some()))
 }
 
-fn any_record(state: &State, row: &TaskRow, node: &Node, holds: fn(&ClusterVolume) -> bool) -> bool {
+fn any_record(state: &State, row: &TaskRow, node: &Node, holds: impl Fn(&ClusterVolume) -> bool) -> bool {
     let holds =
         |volume: &mounts::TaskVolume| state.volume_on(&volume.name, node.id).is_some_and(|record| holds(record));
     row.slot > 0 && state.volumes().handles() > 0 && mounts::of_task(state, row).iter().any(holds)

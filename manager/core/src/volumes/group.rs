@@ -64,7 +64,7 @@ impl User<'_> {
         let is_refused = match node.spec.availability {
             // As after a failover. Data that has filled its own node would only fill the next one.
             Availability::Active => {
-                is_full(node) && self.waits_for_node(state) && self.comes_from_elsewhere(state, node)
+                node.is_full() && self.waits_for_node(state) && self.comes_from_elsewhere(state, node)
             }
             // `kubectl drain` pauses a node and stops its tasks one by one.
             Availability::Pause => self.waits_for_node(state),
@@ -336,10 +336,6 @@ pub(super) fn hand_over(state: &State, record: &mut ClusterVolume, to: NodeId, e
         let earliest = if data == Data::Continued { standby.earliest } else { 0 };
         *standby = Standby { earliest, ..Standby::new(standby.node, 0) };
     }
-}
-
-fn is_full(node: &Node) -> bool {
-    node.description.health.as_ref().is_some_and(|health| health.disk_full)
 }
 
 pub(super) fn is_lost(node: &Node) -> bool {

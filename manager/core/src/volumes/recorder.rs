@@ -120,6 +120,7 @@ pub(super) fn new_record(id: VolumeId, name: &str, node: &Node) -> ClusterVolume
         inherited: None,
         folder: None,
         reboot: None,
+        returned_at: None,
     }
 }
 

@@ -72,6 +72,9 @@ pub enum IfNodeDies {
         /// `None` while a node of an earlier release does not measure it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lag: Option<Lag>,
+        /// Further nodes whose copies are current. `lag` holds for all of them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        others: Vec<String>,
     },
     /// What its backup lacks is lost.
     #[default]
@@ -236,13 +239,18 @@ impl<'a> Facts<'a> {
                 Some(_) | None => Obstacle::Copying,
             };
         }
-        // The newest copy takes over.
-        let (lag, node) = usable.into_iter().min_by_key(|(lag, _)| (lag.is_none(), *lag)).ok_or(obstacle)?;
+        // The newest copy takes over, unless its node fails too.
+        usable.sort_by_key(|(lag, _)| (lag.is_none(), *lag));
+        let mut usable = usable.into_iter();
+        let (newest, node) = usable.next().ok_or(obstacle)?;
         let Protection { interval: every, max_loss, .. } = record.protection();
+        let is_current = |lag: Lag| !lag.exceeds(Lag::late(every).min(max_loss));
+        let (lags, others): (Vec<_>, Vec<_>) = usable.filter(|(lag, _)| lag.is_some_and(is_current)).unzip();
+        let lag = lags.last().copied().unwrap_or(newest);
         let keeps_leader =
             self.managers >= 3 || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
         let is_automatic = record.is_leased && keeps_leader && !lag.is_some_and(|lag| lag.exceeds(max_loss));
-        Ok(IfNodeDies::Standby { node, every, is_automatic, lag })
+        Ok(IfNodeDies::Standby { node, every, is_automatic, lag, others })
     }
 
     fn image(&self, reference: &str, last: Option<&SavedBackup>) -> Option<Exposed> {
@@ -300,7 +308,7 @@ impl Exposed {
     pub fn loss_with_node(&self, now: Timestamp) -> String {
         match &self.if_node_dies {
             IfNodeDies::NoLoss => "nothing".into(),
-            IfNodeDies::Standby { node, every, is_automatic, lag } => {
+            IfNodeDies::Standby { node, every, is_automatic, lag, others } => {
                 let loss = match *lag {
                     Some(Lag { bound, worst }) => {
                         // Such a node writes until its lease ends, and sends no round.
@@ -312,7 +320,10 @@ impl Exposed {
                     }
                     None => format!("about {}", format_duration(*every)),
                 };
-                format!("{loss}; {node} takes over{}", if *is_automatic { "" } else { " on your command" })
+                let mut nodes = Vec::from_iter(others.iter().chain([node]).map(String::as_str));
+                nodes.sort_unstable();
+                let nodes = nodes.join(" or ");
+                format!("{loss}; {nodes} takes over{}", if *is_automatic { "" } else { " on your command" })
             }
             IfNodeDies::NoStandby => self.loss_since(self.backup, now),
             IfNodeDies::Unknown => "unknown".into(),

@@ -40,6 +40,7 @@ record!(NodeDescription {
     gateway_error,
     listeners,
     departure,
+    boot,
 });
 record!(Listener { protocol, port, address, program });
 record!(NodeHealth { problems, disk_full, certificate_expires, unready, host_answers });

@@ -309,7 +309,7 @@ structs! {
     NodeDescription {
         hostname, platform, nano_cpus, memory, generic, engine_version, engine_labels, plugins, data_path,
         named_generic, trust, volumes, wireguard, ipv4_only, local_volumes, cluster_version, health, empty_volumes,
-        transfers, volume_epochs, volume_labels, gateway_error, listeners, departure
+        transfers, volume_epochs, volume_labels, gateway_error, listeners, departure, boot
     }
     Listener { protocol, port, address, program }
     VolumeLabels { name, labels }
@@ -383,7 +383,7 @@ structs! {
     AssignedFile { id, content }
     FileContent { data, template }
     OpenStream { manager, nonce }
-    Peer { node, index, data_path, wireguard, ipv4_only, serves_api }
+    Peer { node, index, data_path, wireguard, ipv4_only, serves_api, boot }
     OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port }
     ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects }
     EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting, spec_version }

@@ -10,7 +10,7 @@ use skep_proto::model::NetworkId;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::view::{EndpointAddress, EndpointView, OverlayNetwork, Peer, ServiceView};
 
-record!(Peer { node, index, data_path, wireguard, ipv4_only, serves_api });
+record!(Peer { node, index, data_path, wireguard, ipv4_only, serves_api, boot });
 record!(OverlayNetwork { id, name, vni, subnets, internal, encrypted, mtu, port });
 record!(ServiceView { id, name, mode, virtual_ips, aliases, ports, redirects });
 record!(EndpointView { task, service, node, name, addresses, mesh, serving, is_canary, is_starting, spec_version });

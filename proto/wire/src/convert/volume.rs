@@ -37,6 +37,7 @@ record!(ClusterVolume {
     inherited,
     folder,
     reboot,
+    returned_at,
 });
 record!(Reboot { stacks, at, index, copied_at });
 record!(Failover { at, from, lost });
@@ -52,6 +53,6 @@ record!(TransferPeer { node, index });
 record!(TaskImage { reference, auth, pull });
 record!(TransferReport { name, epoch, stage, error, copy, backup, lag });
 choice!(TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done });
-record!(Inherited { stack, labels, is_gathered });
+record!(Inherited { stack, labels, is_gathered, has_spare });
 record!(StackPath { stack, path });
 record!(LostSpan { from, to });

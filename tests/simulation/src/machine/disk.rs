@@ -62,6 +62,10 @@ impl Condition {
         self.failure = Some(WriteFailure { after, errno: libc::ENOSPC, has_happened: false });
     }
 
+    pub fn is_full(&self) -> bool {
+        self.failure.is_some_and(|failure| failure.errno == libc::ENOSPC && failure.has_happened)
+    }
+
     /// The power fails after so many more writes: see [`Self::has_lost_power`].
     pub fn fail_power(&mut self, after: u64) {
         self.failure = Some(WriteFailure { after, errno: libc::EIO, has_happened: false });

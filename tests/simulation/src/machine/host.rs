@@ -24,6 +24,7 @@ use skep_manager::raft::disk::Disk;
 use skep_manager::raft::log::SegmentSizes;
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::tunnel::Tunnel;
+use skep_proto::model::node::NodeHealth;
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{Clock, NodeDescription, NodeId, ServiceId, ServiceSpec};
@@ -157,6 +158,10 @@ impl Host for Boot {
                 let volumes = self.machine.containers.volumes();
                 describe
                     .send_if_modified(|known| std::mem::replace(&mut known.local_volumes, volumes.clone()) != volumes);
+                let (disk_full, certificate_expires) =
+                    (lock(&self.machine.condition).is_full(), live.current().validity.not_after);
+                let health = disk_full.then(|| NodeHealth { disk_full, certificate_expires, ..NodeHealth::default() });
+                describe.send_if_modified(|known| std::mem::replace(&mut known.health, health.clone()) != health);
             }
         };
         parts.spawn(async move { stop.run_until_cancelled(announce).await.unwrap_or_default() });

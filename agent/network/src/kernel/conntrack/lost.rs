@@ -1,8 +1,11 @@
-//! Ends the connections to withdrawn tasks whose node has died.
+//! Ends the connections to tasks whose node has died or rebooted.
 //!
-//! Such a task stays in the view and looks like one that drains, because its node never reports its end. Its
-//! connections would hang, and a UDP client that keeps sending would never reach another task. The node is asked
+//! The task of a dead node stays in the view and looks like one that drains, because its node never reports its end.
+//! Its connections would hang, and a UDP client that keeps sending would never reach another task. The node is asked
 //! directly: one that only the managers have lost still serves the connections that it has.
+//!
+//! A node that reboots quickly answers again before anybody asks, and its tasks restart with the same addresses. Only
+//! the number of its boot shows that their connections are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -40,9 +43,22 @@ impl Inner {
         }
     }
 
-    /// Tries all sandboxes, and returns the first error. Addresses that other tasks have taken over are left alone.
-    async fn abort_connections(self: &Arc<Self>, dead: &TaskAddresses) -> Result<(), NetworkError> {
-        let dead = dead.clone().without(&released_addresses::serving(&self.state().view, &[dead]));
+    /// Aborts the connections to the tasks that the view `before` had on nodes which have booted since.
+    pub(crate) fn abort_rebooted(self: &Arc<Self>, before: &NetworkView, change: &Change<'_>) {
+        let (inner, dead) = (self.clone(), released_addresses::rebooted(before, change, self.state().identity.node));
+        if !dead.is_empty() {
+            skep_io::task::spawn(async move { inner.abort_connections(&dead).await });
+        }
+    }
+
+    async fn abort_connections(self: &Arc<Self>, dead: &TaskAddresses) {
+        if let Err(error) = self.abort_in_sandboxes(dead).await {
+            tracing::warn!(error = skep_proto::chain(&error), "connections to dead tasks stay until their next packet");
+        }
+    }
+
+    /// Tries all sandboxes, and returns the first error.
+    async fn abort_in_sandboxes(self: &Arc<Self>, dead: &TaskAddresses) -> Result<(), NetworkError> {
         let (mut result, step) = (Ok(()), "abort connections to dead tasks");
         for (id, cell) in self.live.all() {
             let addresses = self.state().records.get(&id).map(|record| dead.on(&record.networks())).unwrap_or_default();
@@ -118,9 +134,8 @@ async fn watch(inner: Weak<Inner>, mut tasks: Vec<TaskId>) {
         let dead = dead.unwrap_or_default();
         let (lost, alive): (Vec<_>, Vec<_>) = withdrawn.into_iter().partition(|endpoint| dead.contains(&endpoint.node));
         let gone = released_addresses::addresses_of(lost.iter());
-        if let Err(error) = inner.abort_connections(&gone).await {
-            tracing::warn!(error = skep_proto::chain(&error), "connections to dead tasks stay until their next packet");
-        }
+        let taken_over = released_addresses::serving(&inner.state().view, &[&gone]);
+        inner.abort_connections(&gone.clone().without(&taken_over)).await;
         inner.delete_connections_later(CleanupRequest { gone, ..CleanupRequest::default() }, Default::default());
         tasks = alive.iter().map(|endpoint| endpoint.task).collect();
     }

@@ -36,7 +36,7 @@ pub struct ProtectFlags {
     /// End the protection, and the warning about data with one copy; existing backups stay
     #[arg(long)]
     off: bool,
-    /// Copies on other nodes, up to 4 [default: 1]
+    /// Copies on other nodes, up to 4 [default: 1, and with three managers a second one where a node has room]
     #[arg(long, value_name = "NUMBER")]
     standbys: Option<String>,
     /// The time between two updates of a standby, which is about what a crash loses [default: 10s]
@@ -200,7 +200,7 @@ fn costs(exposure: &Exposure) -> Vec<String> {
     }
     if standbys > 0 && nodes > 0 {
         let (every, limit) = (format_duration(interval), format_duration(capture.max_pause));
-        lines.push(format!("A standby needs the data's size on its node. Every {every} the services with data are frozen for a moment, {limit} at most."));
+        lines.push(format!("Each standby needs the data's size on its node. Every {every} the services with data are frozen for a moment, {limit} at most."));
     }
     if wants_backups(exposure) && nodes > 0 {
         lines.push("Backups need the data's size once more on its own node, except on XFS.".to_owned());

@@ -208,7 +208,9 @@ fn tidy(state: &State, record: &ClusterVolume, now: Timestamp, plan: &mut Plan) 
         (is_listed || report.is_none_or(|report| report.stage != TransferStage::Retired))
             && state.volume_on(record.name(), left.node).is_none()
     });
-    tidied.interrupted &= state.nodes().get(record.owner).is_some_and(|n| n.spec.availability != Availability::Active);
+    tidied.interrupted &= state.nodes().get(record.owner).is_some_and(|owner| {
+        owner.spec.availability != Availability::Active || (owner.is_full() && record.recovery_failure.is_some())
+    });
     tidied.failure.take_if(|failure| {
         if !failure.requested {
             return !VolumeGroup::of(state, record).is_unwanted();

@@ -12,7 +12,7 @@ use skep_proto::model::{ClusterVolume, NodeId, NodeState, Service, Timestamp};
 use skep_proto::text::clip;
 
 use super::recovery::{self, Step};
-use super::{ProtectionError, Round, inheritance, labels, standbys, working_owner};
+use super::{ProtectionError, Round, inheritance, labels, last_round, standbys, working_owner};
 use crate::placement::eviction::must_move;
 use crate::placement::location::REPORTED_WITHIN;
 use crate::reconcile::Env;
@@ -24,6 +24,8 @@ use crate::volumes::group::{VolumeGroup, is_lost};
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// How long a failover waits for a node that has shut down in order. It has writes that its standby lacks.
 const REBOOT: Duration = Duration::from_secs(300);
+/// An owner that is lost again this soon after its return would probably keep failing.
+const FLAPPING: Duration = Duration::from_secs(120);
 
 pub(super) fn request(
     state: &State,
@@ -66,7 +68,7 @@ pub(super) fn can_begin(records: &[&ClusterVolume]) -> bool {
 
 /// Whether an automatic failover or a last round of the record depends on tasks now.
 pub(super) fn is_considered(state: &State, record: &ClusterVolume) -> bool {
-    working_owner(state, record).map_or(record.is_leased, |owner| owner.is_shutting_down())
+    working_owner(state, record).map_or(record.is_leased, |owner| last_round::must_leave(state, record, owner))
 }
 
 /// A failover loses the last writes, so it begins only if a task would run afterwards.
@@ -96,10 +98,43 @@ fn can_run(round: &mut Round<'_>, node: NodeId, tasks: &[ServiceRef]) -> bool {
 /// The next step while the standbys are being fenced.
 pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
     let (state, first) = (round.state, records[0]);
-    if working_owner(state, first).is_some() {
-        let is_back = || Step::Fail(format!("node {} is back, with its data", first.owner_name));
-        return Some(if recovery.requested { is_back() } else { Step::Withdraw });
+    if working_owner(state, first).is_none() {
+        return choose(round, records, recovery);
     }
+    if recovery.requested {
+        return Some(Step::Fail(format!("node {} is back, with its data", first.owner_name)));
+    }
+    // Such an owner gets no lease meanwhile, so the failover must not wait for a standby that is away.
+    let is_flapping = first.returned_at.is_some_and(|at| recovery.since.since(at) < FLAPPING);
+    if !is_flapping || round.has_reached(recovery.since.after(2 * LEASE_WAIT + REPORT_WAIT)) {
+        return Some(Step::Withdraw);
+    }
+    choose(round, records, recovery).map(|step| if matches!(step, Step::Fail(_)) { Step::Withdraw } else { step })
+}
+
+/// Whether the chosen standby `to` cannot finish an automatic failover, while another one could take over.
+pub(super) fn has_better_standby(
+    round: &mut Round<'_>,
+    records: &[&ClusterVolume],
+    recovery: &Recovery,
+    to: NodeId,
+) -> bool {
+    let (state, first) = (round.state, records[0]);
+    if recovery.requested || !state.nodes().get(to).is_some_and(|node| is_lost(node) || node.is_full()) {
+        return false;
+    }
+    let tasks = VolumeGroup { state, records: records.to_vec() }.dependent_tasks();
+    first.standbys.iter().filter(|other| other.node != to).any(|other| {
+        let report =
+            state.nodes().get(other.node).and_then(|node| node.description.transfer(first.name(), first.epoch));
+        report.is_some_and(|report| check_copy(round, records, recovery, other, report.copy.as_ref()).is_ok())
+            && can_run(round, other.node, &tasks)
+    })
+}
+
+/// The standby that takes over, once all grants have run out.
+fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
+    let (state, first) = (round.state, records[0]);
     let tasks = VolumeGroup { state, records: records.to_vec() }.dependent_tasks();
     if tasks.is_empty() && !recovery.requested {
         return Some(Step::Withdraw);

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_cluster::exposure::data::{claim, storage};
-use skep_proto::labels::{FAILOVER_LABEL, STACK_LABEL};
+use skep_proto::labels::{FAILOVER_LABEL, STACK_LABEL, STANDBY_LABEL};
 use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::Protection;
@@ -128,11 +128,14 @@ impl Protected {
         let is_claim = entry.mounts.is_empty() || users(state, record).any(|service| service.spec.is_of_kubectl());
         let has_standby =
             Protection::of(&self.labels.clone().into_iter().chain(record.own_labels()).collect()).standbys > 0;
-        Some(Inherited {
-            stack: stack.to_owned(),
-            labels: self.labels.clone(),
-            is_gathered: has_standby && !is_of_replica && !is_claim,
-        })
+        let is_gathered = has_standby && !is_of_replica && !is_claim;
+        // With fewer managers, the second copy would be on one that the leases depend on.
+        let has_spare = is_gathered
+            && !self.policy.settings.contains_key(STANDBY_LABEL)
+            && !record.own_labels().contains_key(STANDBY_LABEL)
+            && state.managers().count() >= 3
+            && state.supports(Feature::SecondFaults);
+        Some(Inherited { stack: stack.to_owned(), labels: self.labels.clone(), is_gathered, has_spare })
     }
 }
 

@@ -1,4 +1,5 @@
-//! Hands the volumes of a node that shuts down to a standby, without a loss. [`LastRound`] has the phases.
+//! Hands volumes to a standby without a loss, when their node shuts down or its disk is full. [`LastRound`] has the
+//! phases.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use skep_proto::model::recovery::{LastRound, Recovery};
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::TransferStage;
 use skep_proto::model::volume::STAY;
-use skep_proto::model::{ClusterVolume, NodeId, Timestamp};
+use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
 use skep_proto::text::clip;
 
 use super::recovery::{self, Step};
@@ -20,6 +21,13 @@ use crate::volumes::group::{VolumeGroup, is_lost};
 
 /// Longer than a shutdown, so that each has one attempt.
 const AFTER_FAILURE: Duration = Duration::from_secs(120);
+/// A node whose disk is full may be unable to stop its tasks, or to seal the volumes.
+const SEALED_WITHIN: Duration = Duration::from_secs(120);
+
+/// Whether the volume cannot stay on its node. A full disk counts only where the user wants automatic failover.
+pub(super) fn must_leave(state: &State, record: &ClusterVolume, owner: &Node) -> bool {
+    owner.is_shutting_down() || (owner.is_full() && record.is_leased && state.supports(Feature::SecondFaults))
+}
 
 /// Whether the owner should wait before it stops.
 pub fn is_pending(state: &State, record: &ClusterVolume) -> bool {
@@ -43,7 +51,10 @@ pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
 
 /// The standby that can take the volume now, with its tasks.
 fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<NodeId> {
-    let owner = working_owner(state, record).filter(|owner| owner.is_shutting_down() && !record.standbys.is_empty())?;
+    let owner = working_owner(state, record).filter(|owner| must_leave(state, record, owner))?;
+    if record.standbys.is_empty() {
+        return None;
+    }
     let group = VolumeGroup { state, records: standbys::members(state, record) };
     let (tasks, first) = (group.dependent_tasks(), group.records[0].name());
     let stays = owner.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL)
@@ -55,6 +66,8 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
     }
     let is_current = |standby: &&Standby| {
         let node = state.nodes().get(standby.node).filter(|node| node.supports(Feature::StackProtection));
+        // Data that has filled one disk would soon fill another one with little room.
+        let node = node.filter(|node| owner.is_shutting_down() || !node.is_low_on_disk());
         node.and_then(|node| node.description.transfer(first, standby.epoch))
             .is_some_and(|report| report.stage == TransferStage::CaughtUp)
     };
@@ -63,9 +76,19 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
 }
 
 /// The next step before [`LastRound::Sent`].
-pub(super) fn judge(state: &State, records: &[&ClusterVolume], to: NodeId, phase: LastRound) -> Option<Step> {
-    let (first, fail) =
-        (records[0], |why: &str| Some(Step::Fail(format!("the last round before a shutdown was not sent: {why}"))));
+pub(super) fn judge(
+    round: &mut Round<'_>,
+    records: &[&ClusterVolume],
+    recovery: &Recovery,
+    to: NodeId,
+    phase: LastRound,
+) -> Option<Step> {
+    let (state, first) = (round.state, records[0]);
+    let cause = match state.nodes().get(first.owner) {
+        Some(owner) if owner.is_full() && !owner.is_shutting_down() => "from a full disk",
+        Some(_) | None => "before a shutdown",
+    };
+    let fail = |why: &str| Some(Step::Fail(format!("the last round {cause} was not sent: {why}")));
     let Some(standby) = state.nodes().get(to).filter(|node| !is_lost(node) && !node.is_shutting_down()) else {
         return fail("the standby is down");
     };
@@ -73,9 +96,13 @@ pub(super) fn judge(state: &State, records: &[&ClusterVolume], to: NodeId, phase
     {
         return Some(Step::Enter(LastRound::Sent));
     }
-    let Some(owner) = state.nodes().get(first.owner).filter(|node| !is_lost(node) && node.is_shutting_down()) else {
+    let Some(owner) = state.nodes().get(first.owner).filter(|node| !is_lost(node)) else {
         return fail("the node stopped first");
     };
+    // The node has booted or got room again, or it has lost the data and a failover must follow.
+    if !must_leave(state, first, owner) || owner.description.lacks_volume(first.name()) {
+        return Some(Step::Withdraw);
+    }
     let seals =
         Vec::from_iter(records.iter().filter_map(|record| owner.description.transfer(record.name(), record.epoch)));
     let rounds = first.standbys.iter().filter_map(|one| standby.description.transfer(first.name(), one.epoch));
@@ -83,6 +110,9 @@ pub(super) fn judge(state: &State, records: &[&ClusterVolume], to: NodeId, phase
         return fail(clip(&report.error));
     }
     let has_tasks = VolumeGroup { state, records: records.to_vec() }.live_tasks().next().is_some();
-    (phase == LastRound::Stopping && seals.len() == records.len() && !has_tasks)
-        .then_some(Step::Enter(LastRound::Sending))
+    match phase {
+        LastRound::Stopping if seals.len() == records.len() && !has_tasks => Some(Step::Enter(LastRound::Sending)),
+        LastRound::Stopping if round.has_reached(recovery.since.after(SEALED_WITHIN)) => fail("its tasks did not stop"),
+        LastRound::Stopping | LastRound::Sending | LastRound::Sent => None,
+    }
 }

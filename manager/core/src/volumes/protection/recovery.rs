@@ -7,6 +7,7 @@
 //! | last | the node has sealed the new data | at rest on that node, with a new epoch; a failover reboots the stack |
 //! | preparing | a failure, a cancellation; the owner returns during a failover | at rest, with a new epoch |
 //! | last | the node reports a failure, or is lost while the owner is back | at rest, with a new epoch |
+//! | last | the node is lost or full, and another standby's copy will do | at rest, from where a failover begins again |
 
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(super) enum Step {
     /// Into the next phase of a last round.
     Enter(LastRound),
     Commit(NodeId),
-    /// Nobody waits for the result: the owner is back, or no task needs the volumes.
+    /// Without a failure: the owner is back, no task needs the volumes, or another standby is better.
     Withdraw,
     Fail(String),
 }
@@ -131,9 +132,10 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     let records = members(state, recovery);
     let step = match (recovery.to, recovery.last_round) {
         (Some(to), Some(phase @ (LastRound::Stopping | LastRound::Sending))) => {
-            last_round::judge(state, &records, to, phase)
+            last_round::judge(round, &records, recovery, to, phase)
         }
-        (Some(to), Some(LastRound::Sent) | None) => judge(state, &records, recovery, to),
+        (Some(to), Some(LastRound::Sent) | None) => judge(state, &records, recovery, to)
+            .or_else(|| failover::has_better_standby(round, &records, recovery, to).then_some(Step::Withdraw)),
         (None, _) => failover::judge(round, &records, recovery),
     }?;
     let lost = recovery.lost.filter(|_| matches!(step, Step::Commit(_)));
@@ -192,7 +194,7 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
         }
         Step::Commit(to) => {
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, recovery.last_round.is_none())));
-            record.interrupted = true;
+            (record.interrupted, record.returned_at) = (true, None);
             if !recovery.requested && state.supports(Feature::Lineages) {
                 record.failovers.push(Failover { at: now, from: record.owner_name.clone(), lost: recovery.lost });
                 let kept = if state.supports(Feature::MeasuredLoss) { MAX_FAILOVERS } else { 1 };
@@ -209,7 +211,12 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
             }
             return hand_over(state, record, *to, epoch, data);
         }
-        Step::Withdraw => None,
+        Step::Withdraw => {
+            if !recovery.is_last && working_owner(state, record).is_some() && state.supports(Feature::SecondFaults) {
+                record.returned_at = Some(now);
+            }
+            None
+        }
         Step::Fail(reason) => Some(reason.clone()),
     };
     // A standby may have turned its copy into a volume already, which is then kept as a snapshot.
@@ -230,9 +237,9 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
 fn forget_failure<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let failure = record.recovery_failure.as_ref()?;
     let is_back = working_owner(round.state, record).is_some();
-    let has_rebooted =
-        failure.attempts == 0 && working_owner(round.state, record).is_some_and(|owner| !owner.is_shutting_down());
-    if !(if failure.requested { has_rebooted || round.has_reached(failure.at.after(FAILURE_SHOWN)) } else { is_back }) {
+    let may_stay = failure.attempts == 0
+        && working_owner(round.state, record).is_some_and(|owner| !last_round::must_leave(round.state, record, owner));
+    if !(if failure.requested { may_stay || round.has_reached(failure.at.after(FAILURE_SHOWN)) } else { is_back }) {
         return None;
     }
     // The record was created for a restore under a new name.

@@ -47,6 +47,13 @@ pub(super) fn strictest(records: &[&ClusterVolume]) -> Protection {
     asking.reduce(both).unwrap_or_default()
 }
 
+/// The standbys that the labels require, and the [spare](skep_proto::model::volume::Inherited::has_spare) one.
+fn wanted(records: &[&ClusterVolume]) -> usize {
+    let inherited = Vec::from_iter(records.iter().filter_map(|record| record.inherited.as_ref()));
+    let has_spare = !inherited.is_empty() && inherited.iter().all(|inherited| inherited.has_spare);
+    strictest(records).standbys + usize::from(has_spare)
+}
+
 /// Gives the volumes of a group the standbys that they need.
 pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
@@ -66,7 +73,7 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
     let before = group.records.iter().map(|record| &record.standbys).find(|standbys| !standbys.is_empty());
     let before = before.map_or(&[][..], Vec::as_slice);
     let nodes = match owner {
-        Some(owner) => choose(round, &group, owner, before, if is_unique { protection.standbys } else { 0 }),
+        Some(owner) => choose(round, &group, owner, before, if is_unique { wanted(&group.records) } else { 0 }),
         None => before.iter().map(|standby| standby.node).collect(),
     };
     let is_leased = protection.is_automatic && !nodes.is_empty();

@@ -4,6 +4,7 @@ mod failover;
 mod lineage;
 mod ownership;
 mod reboot;
+mod second_faults;
 mod shutdown;
 mod stacks;
 mod successors;
