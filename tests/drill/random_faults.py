@@ -97,7 +97,10 @@ class StoresDrill(Writers):
                 time.sleep(1)
             back = self.last_failure(began, sound) - began
             if back > BACK_WITHIN:
-                self.check(False, f"writes still fail. Doctor says:\n{run('skep doctor', check=False)}")
+                findings = run("skep doctor", check=False)
+                has_no_node = activity == "a drain" and sound == [owner]
+                self.check(has_no_node and "does not fail over" in findings, f"writes still fail:\n{findings}")
+                title += " (no node is left, and doctor says so)" if has_no_node else ""
         client.wait(600)
         eventually("the node is active", lambda: run(f"skep node update --availability active {owner}"))
         self.settle(time.time())

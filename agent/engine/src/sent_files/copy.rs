@@ -16,6 +16,12 @@ use crate::images::SentLayers;
 /// Entries from which a part comes from a shared tree. Fewer are linked in about the time of a mount.
 const LARGE: usize = 500;
 
+#[derive(PartialEq, Eq)]
+enum Put {
+    OnlyMetadata,
+    Copied,
+}
+
 /// `parts` are all of the mount, each before those below it. A call that was interrupted can be repeated.
 pub fn copy(volume: &Path, parts: &[(&Delivery, SentLayers)], trees: &Trees) -> io::Result<()> {
     let is_large = |layers: &SentLayers| layers.listing.0.len() >= LARGE;
@@ -23,6 +29,8 @@ pub fn copy(volume: &Path, parts: &[(&Delivery, SentLayers)], trees: &Trees) -> 
     let is_on_tree = !volume.join(CONTENT).exists() && mount_tree(volume, &large, trees);
     let disk = Disk::open(volume)?;
     let mut record = Record::lock(&disk)?;
+    // A container restarts on this volume after a loss of power. Its own record flushes the links to its disk, but not
+    // the content of a file that was copied, as from an image on another file system.
     record.is_durable = false;
     for (Delivery { service, part, scope }, layers) in parts {
         let SentLayers { listing, undo, .. } = layers;
@@ -34,9 +42,12 @@ pub fn copy(volume: &Path, parts: &[(&Delivery, SentLayers)], trees: &Trees) -> 
                 || undo.removed.contains(*path)
                 || undo.entries.0.get(*path).is_some_and(|first| !first.is_like(entry))
         };
-        listing.0.iter().filter(is_due).try_for_each(|entry| put(&disk, scope, entry, layers))?;
+        for entry in listing.0.iter().filter(is_due) {
+            record.is_durable |= put(&disk, scope, entry, layers)? == Put::Copied;
+        }
         record.state.at_mut(&scope.location).services.insert(service.clone(), (part.listing.clone(), part.overwrite));
     }
+    record.flush()?;
     record.save_state()
 }
 
@@ -49,7 +60,7 @@ fn mount_tree(volume: &Path, parts: &[&(&Delivery, SentLayers)], trees: &Trees) 
     }
     let fill = |disk: &Disk| {
         parts.iter().try_for_each(|(delivery, layers)| {
-            layers.first_listing().0.iter().try_for_each(|entry| put(disk, &delivery.scope, entry, layers))
+            layers.first_listing().0.iter().try_for_each(|entry| put(disk, &delivery.scope, entry, layers).map(drop))
         })
     };
     let layers = Vec::from_iter(parts.iter().map(|(_, layers)| layers.folder.as_path()));
@@ -57,12 +68,12 @@ fn mount_tree(volume: &Path, parts: &[&(&Delivery, SentLayers)], trees: &Trees) 
     !parts.is_empty() && trees.mount(&Digest::of(&key.join(&0)), &layers, volume, fill).inspect_err(warn).is_ok()
 }
 
-fn put(disk: &Disk, scope: &Scope, (path, entry): (&Vec<u8>, &Entry), layers: &SentLayers) -> io::Result<()> {
+fn put(disk: &Disk, scope: &Scope, (path, entry): (&Vec<u8>, &Entry), layers: &SentLayers) -> io::Result<Put> {
     let path = join(scope.location.as_bytes(), path);
     if !scope.has(&path) {
-        return Ok(());
+        return Ok(Put::OnlyMetadata);
     }
-    let Some((parent, name)) = disk.parent(&path)? else { return Ok(()) };
+    let Some((parent, name)) = disk.parent(&path)? else { return Ok(Put::OnlyMetadata) };
     if find(&parent, name)?.is_some_and(|old| !old.is_dir() || entry.content != Content::Directory) {
         disk.remove(&path)?;
     }
@@ -76,10 +87,11 @@ fn put(disk: &Disk, scope: &Scope, (path, entry): (&Vec<u8>, &Entry), layers: &S
                 == (entry.mode, entry.uid, entry.gid, entry.mtime)
                 && fs::linkat(fs::CWD, from.path(), &parent, name, AtFlags::SYMLINK_FOLLOW).is_ok()
             {
-                return Ok(());
+                return Ok(Put::OnlyMetadata);
             }
             io::copy(&mut from.read()?, &mut create(&parent, name)?)?;
         }
     }
-    set_metadata(&Node::open(&parent, name)?, entry)
+    set_metadata(&Node::open(&parent, name)?, entry)?;
+    Ok(if matches!(entry.content, Content::File { .. }) { Put::Copied } else { Put::OnlyMetadata })
 }

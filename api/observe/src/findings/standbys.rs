@@ -43,7 +43,10 @@ fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     } else {
         orphaned(overview, record)
     };
-    [failed_recovery(overview, record), standby, no_backup(record)].into_iter().flatten().collect()
+    [failed_recovery(overview, record).or_else(|| blocked(overview, record)), standby, no_backup(record)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
 /// The trouble of a spare standby is only a warning while the required ones are current.
@@ -202,6 +205,32 @@ fn no_backup(record: &ClusterVolume) -> Option<Finding> {
         ],
         since: record.meta.created_at,
         ..about_volume(Code::StandbyWithoutBackup, record.name(), "no-backup")
+    })
+}
+
+/// An automatic failover does not begin while no standby's node takes tasks.
+fn blocked(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let is_silent = overview.node_of(record.owner).is_some_and(NodeOverview::is_silent);
+    if !record.is_leased || record.is_busy() || is_silent || volumes::is_available(overview, record) {
+        return None;
+    }
+    let obstacle = |node: &NodeOverview| match node.name() {
+        name if node.is_lost() => Some(format!("{name} is down")),
+        name if node.node.is_full() => Some(format!("the disk of {name} is full or has failed")),
+        name if node.is_ready() && !node.is_available() => Some(format!("{name} is drained or paused")),
+        _ => None,
+    };
+    let nodes = record.standbys.iter().filter_map(|standby| overview.node_of(standby.node));
+    let obstacles = nodes.map(obstacle).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())?;
+    Some(Finding {
+        outcome: Outcome::Failed,
+        problem: format!("The volume {} does not fail over: {}", record.name(), obstacles.join(", and ")),
+        cause: format!("Node {} cannot serve it, and no node with a standby copy takes tasks.", record.owner_name),
+        advice: vec![Advice::text(
+            "Start or activate such a node, or free space on it; the failover then follows by itself",
+        )],
+        since: record.meta.updated_at,
+        ..about_volume(Code::VolumeRecoveryFailed, record.name(), "recovery")
     })
 }
 

@@ -343,7 +343,7 @@ impl Exposed {
             Obstacle::Copying => format!("{name} is being copied"),
             Obstacle::Failed(why) => format!("{name} has no current second copy: {why}"),
             Obstacle::NoNode => format!(
-                "{name} has no standby: no other node can run all services of the stack's data; see their constraints and reservations"
+                "{name} has no standby: no other node is active, has disk space, and can run all services of the stack's data with their constraints and reservations"
             ),
             Obstacle::NodePath if name.starts_with('/') => {
                 format!("{name} is a path of {}, which can have backups but no standby", self.node)

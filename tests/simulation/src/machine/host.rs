@@ -159,7 +159,7 @@ impl Host for Boot {
                 describe
                     .send_if_modified(|known| std::mem::replace(&mut known.local_volumes, volumes.clone()) != volumes);
                 let (disk_full, certificate_expires) =
-                    (lock(&self.machine.condition).is_full(), live.current().validity.not_after);
+                    (self.machine.has_full_disk.load(Ordering::Relaxed), live.current().validity.not_after);
                 let health = disk_full.then(|| NodeHealth { disk_full, certificate_expires, ..NodeHealth::default() });
                 describe.send_if_modified(|known| std::mem::replace(&mut known.health, health.clone()) != health);
             }

@@ -48,6 +48,8 @@ pub struct Machine {
     pub clock: Arc<Mutex<WallClock>>,
     pub disk: Mutex<MachineDisk>,
     pub condition: Mutex<Condition>,
+    /// What the daemon knows of `condition`, which is locked while it runs.
+    has_full_disk: AtomicBool,
     pub containers: Arc<Runtime>,
     pub routes: Arc<Routes>,
     /// The cluster version that its next daemon supports.
@@ -87,6 +89,7 @@ impl Machine {
             clock: Arc::new(Mutex::new(WallClock::TRUE)),
             disk: Mutex::new(MachineDisk::create(Path::new(&name))?),
             condition: Mutex::new(Condition::sound(up_to(slowest_flush))),
+            has_full_disk: AtomicBool::new(false),
             containers: Arc::new(Runtime::new(up_to(200), address, Arc::clone(&routes))),
             routes,
             version: scenario.version.into(),
@@ -159,7 +162,9 @@ impl Machine {
     pub fn run(&self, time: Duration) {
         if let Some(process) = &mut *lock(&self.process) {
             trace::set_host(&self.name);
-            lock(&self.condition).apply(|| process.run(time));
+            let mut condition = lock(&self.condition);
+            self.has_full_disk.store(condition.is_full(), Ordering::Relaxed);
+            condition.apply(|| process.run(time));
         }
     }
 

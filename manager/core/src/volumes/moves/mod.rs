@@ -89,16 +89,19 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     for attempt in &attempts {
         round.advance(attempt);
     }
-    let mut seen = BTreeSet::new();
+    // Each record of a group would give another reason for its failure, and so undo what the one before has recorded.
+    let (mut seen, mut followed) = (BTreeSet::new(), BTreeSet::new());
     for record in state.volumes().values() {
         if let Some(tidied) = tidy(state, record, now, &mut round.plan) {
             round.plan.groups.push(Group::of(Change::update(&tidied)));
         } else if !record.is_busy()
             && !seen.contains(record.name())
+            && !followed.contains(&record.id)
             && let Some(group) = VolumeGroup::leaving(state, record)
         {
             let before = round.plan.groups.len();
             round.follow(&group, &attempts);
+            followed.extend(group.records.iter().map(|record| record.id));
             // Another copy of these names waits for the next round, which sees this one's target.
             seen.extend(group.records.iter().map(|record| record.name()).filter(|_| round.plan.groups.len() > before));
         }

@@ -78,9 +78,14 @@ pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
         && working_owner(state, record).is_none()
         && record.recovery_failure.as_ref().is_none_or(|failure| failure.requested)
         && state.nodes().get(record.owner).is_none_or(|owner| {
-            // A node that is up has lost the data, unless its list of volumes is older than the record.
-            (is_lost(owner) && (!owner.is_shutting_down() || round.has_reached(owner.meta.updated_at.after(REBOOT))))
-                || (owner.state == NodeState::Ready && round.has_reached(record.meta.updated_at.after(REPORTED_WITHIN)))
+            match owner.state {
+                NodeState::Unknown => false,
+                NodeState::Down | NodeState::Disconnected => {
+                    !owner.is_shutting_down() || round.has_reached(owner.meta.updated_at.after(REBOOT))
+                }
+                // It has lost the data, unless its disk is sound and its list of volumes is older than the record.
+                NodeState::Ready => owner.is_full() || round.has_reached(record.meta.updated_at.after(REPORTED_WITHIN)),
+            }
         });
     let records = is_due.then(|| standbys::members(state, record)).filter(|records| can_begin(records))?;
     let tasks = VolumeGroup { state, records: records.clone() }.dependent_tasks();
