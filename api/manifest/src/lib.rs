@@ -18,6 +18,7 @@ pub mod placement;
 mod plan_tests;
 pub mod problem;
 pub mod reader;
+pub mod sources;
 pub mod stack;
 pub mod text;
 mod wanted;

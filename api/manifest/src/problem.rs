@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::sources::Need;
+
 use skep_proto::text::is_unprintable;
 
 /// Identifies one of the files that are read together.
@@ -72,6 +74,8 @@ impl References {
 struct File {
     name: String,
     text: String,
+    /// What a release keeps of a file that the given ones refer to.
+    kept: Option<(String, Need)>,
     /// Positions of its problems and warnings, where files are separate.
     problems: Vec<usize>,
     warnings: Vec<usize>,
@@ -147,10 +151,22 @@ impl Problems {
         self.files.push(File {
             name: name.to_owned(),
             text: text.to_owned(),
+            kept: None,
             problems: Vec::new(),
             warnings: Vec::new(),
         });
         FileId(id)
+    }
+
+    pub(crate) fn keep(&mut self, file: FileId, text: &str, need: Need) {
+        self.files.get_mut(file.position()).into_iter().for_each(|file| file.kept = Some((text.to_owned(), need)));
+    }
+
+    /// By path. A file that was read twice has the greater need.
+    pub(crate) fn kept(&self) -> BTreeMap<&String, &(String, Need)> {
+        let mut all = Vec::from_iter(self.files.iter().filter_map(|file| Some((&file.name, file.kept.as_ref()?))));
+        all.sort_by_key(|(_, (_, need))| *need);
+        all.into_iter().collect()
     }
 
     pub fn name(&self, file: FileId) -> &str {

@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use skep_plan::sources::Environment;
+
 use super::kube::known::{ClusterContext, StackContext};
 use super::problem::{FileId, Problems, SourceLocation};
 use super::stack::{Object, Parts, Stack, covers, origin_key};
@@ -43,8 +45,6 @@ pub struct VariableFile {
     pub content: Vec<u8>,
     /// It was encrypted, so no message may quote it.
     pub is_secret: bool,
-    /// They count as its last lines.
-    pub added: BTreeMap<String, String>,
 }
 
 /// For texts that refer to no files.
@@ -108,6 +108,21 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// Compose files mean what they mean to `docker stack deploy`, and not to `docker compose up`.
     pub is_swarm: bool,
+    /// The variables that the stack stores. They win over the files with variables, but not over the caller's.
+    pub stored: BTreeMap<String, String>,
+    /// Stands in for a missing `.env`.
+    pub earlier_dotenv: Option<String>,
+    /// The cluster's base domain; empty without one.
+    pub domain: String,
+    /// `None` for production.
+    pub own_environment: Option<Environment>,
+}
+
+impl Options {
+    /// The `.env` of the project, or that of its environment.
+    pub fn dotenv(&self) -> PathBuf {
+        self.directory.join(Environment::dotenv(self.own_environment.as_ref()))
+    }
 }
 
 /// What readers of documents can access.
@@ -150,9 +165,12 @@ pub fn read(inputs: &[Input], options: &Options, disk: &dyn Disk) -> Result<Stac
 
 /// Parsed files. The stack's name is known, but the documents are not interpreted yet.
 pub struct Opened<'a> {
+    inputs: &'a [Input],
     options: &'a Options,
     disk: &'a dyn Disk,
     pub name: String,
+    /// The files are YAML, and the name is valid. A variable may still lack its value.
+    pub is_named: bool,
     project: compose::Project,
     kubes: Vec<Rc<Node>>,
     /// The paths of all files, and of those with Compose documents.
@@ -165,7 +183,7 @@ pub struct Opened<'a> {
 }
 
 /// Parses files.
-pub fn open<'a>(inputs: &[Input], options: &'a Options, disk: &'a dyn Disk) -> Opened<'a> {
+pub fn open<'a>(inputs: &'a [Input], options: &'a Options, disk: &'a dyn Disk) -> Opened<'a> {
     let mut problems = Problems::new();
     let (mut documents, mut kubes, mut weight) = (Vec::new(), Vec::new(), 0_usize);
     let (mut origins, mut composes) = (BTreeMap::new(), BTreeSet::new());
@@ -199,6 +217,11 @@ pub fn open<'a>(inputs: &[Input], options: &'a Options, disk: &'a dyn Disk) -> O
             "there is nothing in the file: a Compose file has services, a Kubernetes manifest has objects",
         );
     }
+    if options.own_environment.is_some() && !kubes.is_empty() {
+        problems
+            .add(whole, "environments are for Compose files: give manifests of Kubernetes a namespace of their own");
+    }
+    let is_parsed = problems.count() == 0;
     let project = compose::load(documents, options, disk, &mut problems);
     let name = project.name.clone();
     if !is_stack_name(&name) {
@@ -208,8 +231,10 @@ pub fn open<'a>(inputs: &[Input], options: &'a Options, disk: &'a dyn Disk) -> O
             .add(location, format!("{name:?} is not a valid name of a stack: use {rule}; --stack sets another name"));
     }
     Opened {
+        inputs,
         options,
         disk,
+        is_named: is_parsed && is_stack_name(&name),
         name,
         project,
         kubes,
@@ -279,7 +304,9 @@ impl Opened<'_> {
         if problems.count() > 0 {
             return Err(self.problems.into_error());
         }
+        let keep = || crate::sources::keep(&self.project.production, self.inputs, self.options, &self.problems);
         Ok(Stack {
+            kept: self.kubes.is_empty().then(keep).flatten(),
             name: self.name,
             checkout: parts.checkout.take(),
             parts,

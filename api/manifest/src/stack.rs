@@ -38,6 +38,8 @@ pub struct Stack {
     pub sources: Problems,
     /// For Compose files with the meaning that they have under `docker compose up`.
     pub checkout: Option<Checkout>,
+    /// See [`skep_plan::Wanted::sources`].
+    pub kept: Option<Box<skep_plan::sources::Sources>>,
 }
 
 impl Stack {

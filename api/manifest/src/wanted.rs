@@ -37,10 +37,12 @@ impl From<&Stack> for Wanted {
             origins: stack.origins.clone(),
             scope: stack.scope.clone(),
             is_rollback: false,
+            is_amendment: false,
             followers: followers.collect(),
             other_names: other_names.collect(),
             unsettled: BTreeMap::new(),
             checkout: stack.checkout.clone(),
+            sources: stack.kept.clone(),
         }
     }
 }

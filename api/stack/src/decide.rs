@@ -121,7 +121,7 @@ pub fn decide(
     }
     let completed =
         request.completed.clone().unwrap_or_else(|| one_offs::restored_one_offs(wanted, &history.revisions));
-    crate::order::prepare(&mut changes, wanted.is_rollback, &completed);
+    crate::order::prepare(&mut changes, wanted.returns(), &completed);
     let missing = observe::missing(state, wanted, &plan);
     // A trial would only show the consequences of these refusals.
     if missing.is_empty() && invalid.is_empty() {
@@ -165,6 +165,7 @@ pub fn decide(
         summary: plan.summary(),
         changes: plan.outline(),
         is_for_run: wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_for_run),
+        is_amendment: wanted.is_amendment,
         wanted: whole,
         completed_before: one_offs::completed(history.last(), state),
         ..Revision::default()

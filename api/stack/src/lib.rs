@@ -6,6 +6,7 @@
 //! ```
 
 mod admission;
+mod amendment;
 mod change;
 mod consent;
 mod credentials;
@@ -51,6 +52,7 @@ use skep_backend::ControlError;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::stack::rights;
 
+pub use amendment::Amendment;
 pub use life_cycles::with_swarm_life_cycle;
 pub use limit::StackLimit;
 pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};

@@ -59,6 +59,9 @@ pub struct Revision {
     /// It has only added a service without replicas, for `skep service run`. A rollback does not count it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_run: bool,
+    /// It has only changed variables, and kept the files of the revision before it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_amendment: bool,
     /// A rollback skips it. Without a verdict, a label of its config says so.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
@@ -332,6 +335,7 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
     a.networks.to_json() == b.networks.to_json()
         && a.namespaces.iter().flatten().eq(b.namespaces.iter().flatten())
         && a.unsettled == b.unsettled
+        && a.sources == b.sources
         && a.directives.has_inputs_of(&b.directives)
         && origins(a) == origins(b)
         && objects(a) == objects(b)

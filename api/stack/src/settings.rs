@@ -1,4 +1,5 @@
-//! The variables and the approved rights of a stack. Only admins change them, and they end with the stack.
+//! The variables and the approved rights of a stack. Only admins change them. They end with the stack, but its
+//! variables stay for as long as its data does, which may need a password among them.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use skep_operations::documents;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::rights::Rights;
+use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::variables::Variables;
 use skep_proto::model::stack::{NAME, Stack};
 use skep_proto::model::{Annotations, Labels};
@@ -39,6 +41,21 @@ pub struct Settings {
     pub rights: Rights,
 }
 
+/// What the cluster adds to the Compose files of a stack. It has values, so it is only for those who can deploy it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Values {
+    pub variables: skep_plan::sources::Variables,
+    /// The base domain; empty without one.
+    pub domain: String,
+}
+
+pub(crate) fn values(state: &dyn ClusterState, stack: &str) -> Result<Values, StackError> {
+    let variables = state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)).collect();
+    let domain = state.cluster().and_then(|cluster| Some(cluster.gateway.as_ref()?.domain.clone()));
+    Ok(Values { variables, domain: domain.unwrap_or_default() })
+}
+
 /// # Errors
 /// When the stack's document cannot be read.
 pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackError> {
@@ -46,7 +63,7 @@ pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackErro
     Ok(Settings { variables: stored.variables.into_keys().collect(), rights: stored.rights })
 }
 
-/// It takes effect with the next deployment.
+/// It takes effect with the next deployment, or with an [`Amendment`](crate::Amendment).
 ///
 /// # Errors
 /// For an invalid change, and while a manager runs an earlier release.
@@ -74,14 +91,21 @@ pub async fn end(control: &dyn ControlPlane, stack: &str) -> Result<bool, StackE
         ended => ended.map(|()| true)?,
     };
     // A document that cannot be read is a finding, and must not prevent the removal.
-    if show(&*control.current_state().await?, stack).unwrap_or_default() == Settings::default() {
+    let present = control.current_state().await?.stack(stack).unwrap_or_default();
+    if ended(present.clone()) == present {
         return Ok(has_followed);
     }
-    let next = |stored: Option<Stack>| {
-        Ok(Stack { variables: Variables::new(), rights: Rights::new(), ..stored.unwrap_or_else(|| Stack::new(stack)) })
-    };
+    let next = |stored: Option<Stack>| Ok(ended(stored.unwrap_or_else(|| Stack::new(stack))));
     documents::change(control, (stack, NAME), next).await?;
     Ok(true)
+}
+
+fn ended(mut stack: Stack) -> Stack {
+    stack.rights.clear();
+    if stack.storage.entries.iter().all(|entry| entry.kind == StorageKind::Copy) {
+        stack.variables.clear();
+    }
+    stack
 }
 
 /// `docker stack rm` has no request of its own: it removes the services, and then the configs with the revisions.

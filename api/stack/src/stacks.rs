@@ -101,6 +101,7 @@ impl Stacks {
                 let mut request = request;
                 decide::check(&request)?;
                 limit.iter().try_for_each(|limit| limit.check_stack(&request.wanted.name))?;
+                request.wanted.sources.iter_mut().for_each(|sources| sources.is_limited |= limit.is_some());
                 let open = (OpenImages::of(&request, state), crate::pulls::due(&request, state));
                 let sealed = crate::sealed::open(&mut request, state);
                 Ok((request, open, sealed))
@@ -332,6 +333,17 @@ impl Stacks {
     pub async fn revisions(&self, stack: &str) -> Result<Vec<Revision>, StackError> {
         let stack = stack.to_owned();
         self.compute(move |state| Ok(History::of(state, &stack)?.revisions)).await
+    }
+
+    /// What the cluster adds to the stack's Compose files.
+    pub async fn values(&self, stack: &str) -> Result<crate::settings::Values, StackError> {
+        crate::settings::values(&*self.documents.current_state().await?, stack)
+    }
+
+    /// The apply that gives the stack's services its stored variables.
+    pub async fn amendment(&self, stack: &str) -> Result<crate::Amendment, StackError> {
+        let stack = stack.to_owned();
+        self.compute(move |state| crate::amendment::of(state, &stack)).await
     }
 
     /// What a client needs to read manifests for the stack.

@@ -1,4 +1,4 @@
-//! The help of `skep`: first steps, and the commands in groups.
+//! The help of `skep`, which fits one screen, and the list of all commands.
 
 use std::fmt::Write;
 
@@ -7,20 +7,21 @@ use clap::Command;
 use super::Invocation;
 
 /// Groups and their commands, the most used first.
-pub const GROUPS: [(&str, &[&str]); 6] = [
-    ("Getting started", &["lab", "swarm", "apply", "dashboard", "doctor"]),
+pub const GROUPS: [(&str, &[&str]); 7] = [
+    (
+        "The application in this directory",
+        &["init", "apply", "status", "open", "logs", "exec", "env", "restart", "rollback", "port-forward", "down"],
+    ),
+    ("The cluster", &["cluster", "node", "dashboard", "doctor", "lab", "swarm"]),
     (
         "Services of the cluster",
         &[
             "service",
             "stack",
-            "node",
             "network",
             "secret",
             "config",
             "registry",
-            "port-forward",
-            "cluster",
             "backup-target",
             "route",
             "gateway",
@@ -34,11 +35,8 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
         &[
             "run",
             "ps",
-            "logs",
-            "exec",
             "stop",
             "start",
-            "restart",
             "kill",
             "rm",
             "attach",
@@ -66,36 +64,51 @@ pub const GROUPS: [(&str, &[&str]); 6] = [
             "image", "login", "logout",
         ],
     ),
-    ("General", &["inspect", "events", "changes", "info", "system", "version", "completion", "help"]),
+    ("General", &["inspect", "events", "changes", "info", "system", "version", "completion", "commands", "help"]),
     ("The daemon", &["daemon"]),
 ];
 
-const LAB: &str = "\
-To try it out on this machine:
-  skep lab up                  start a cluster, and print its DOCKER_HOST
-  skep apply -f compose.yaml   run a Compose file or a Kubernetes manifest
-  skep lab down                remove it all
-";
-const SERVERS: &str = "\
-On servers: `skep cluster create root@a root@b root@c` installs skep by SSH and forms a cluster. The docker CLI works
-with the same socket: export DOCKER_HOST=ssh://root@a, or unix:///run/skep/docker.sock on a server";
+const FIRST_SCREEN: &str = "\
+The application in this directory (add -e staging for another environment):
+  init       Write a Compose file for a Dockerfile, or for static files
+  apply      Build and release the Compose file, or Kubernetes manifests
+  status     Show its health, addresses, release and protection; open visits it
+  logs       Print its logs; exec runs a command in a service
+  env        List, set and generate its variables
+  restart    Restart its services; rollback returns to the previous release
+  down       Remove it, with --volumes also its data
+  port-forward, service run, stack protect, stack follow: reach a database, run
+             a command once, add standbys and backups, deploy from git
+In a service of the file, `x-route: 8080` or `x-route: shop.example.com -> 8080`
+gives it an address with HTTPS. There are also x-pre-deploy and, under deploy,
+x-schedule, x-autoscale and x-canary. x-protect stands at the top.
 
-/// The command line, with a help text that lists the commands in groups.
+The cluster (connect with DOCKER_HOST=ssh://root@a, as the docker CLI does):
+  cluster    `skep cluster create root@a root@b root@c` installs it by SSH
+  node       List, add and retire servers
+  doctor     Find problems; dashboard shows them in a browser, notify sends them
+";
+const LAB: &str = "  lab        `skep lab up` starts a cluster on this machine, to try it out\n";
+const REST: &str = "`skep commands` lists all commands, and `skep COMMAND --help` explains one.";
+
+/// The command line, with a help text of one screen.
 pub fn command() -> Command {
-    let command = Invocation::grammar();
-    let mut text = String::new();
+    let lab = if cfg!(node) { LAB } else { "" };
+    Invocation::grammar()
+        .help_template(format!("{{usage-heading}} skep [--host HOST] COMMAND\n\n{FIRST_SCREEN}{lab}\n{REST}\n"))
+}
+
+/// All commands, in groups.
+pub fn all() -> String {
+    let (command, mut text) = (Invocation::grammar(), String::new());
     for (group, names) in GROUPS {
         let found = names.iter().filter_map(|name| Some((name, about(&command, name)?)));
-        let lines: Vec<String> = found.map(|(name, about)| format!("  {name:<10} {about}\n")).collect();
+        let lines: Vec<String> = found.map(|(name, about)| format!("  {name:<13} {about}\n")).collect();
         if !lines.is_empty() {
             let _ = write!(text, "{group}:\n{}\n", lines.concat());
         }
     }
-    let lab = if cfg!(node) { LAB } else { "" };
-    let template = format!(
-        "{{about}}\n\n{{usage-heading}} skep [--host HOST] COMMAND\n\n{lab}{SERVERS}\n\n{text}Options:\n{{options}}\n\nRun `skep COMMAND --help` for more about a command.\n"
-    );
-    command.help_template(template)
+    text + "`skep COMMAND --help` explains a command, and the flags for the connection.\n"
 }
 
 /// The one-line help of a command; `None` for a hidden or unknown one.
@@ -112,15 +125,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_in_one_group_and_the_first_steps_come_first() {
+    fn every_command_is_in_one_group() {
         let command = Invocation::grammar();
         let listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
             let count = listed.iter().filter(|name| **name == sub.get_name()).count();
             assert_eq!(count, 1, "{} is in one group", sub.get_name());
         }
-        let help = super::command().render_help().to_string();
-        assert!(help.find("skep lab up") < help.find("Services of the cluster"), "{help}");
-        assert!(help.contains("\n  apply      Change the cluster to match files"), "{help}");
+        assert!(all().contains("\n  apply         Change the cluster to match files"), "{}", all());
+    }
+
+    #[test]
+    fn the_first_help_fits_a_terminal_of_24_lines() {
+        let help = super::command().render_long_help().to_string();
+        assert!(help.lines().count() <= 24 && help.lines().all(|line| line.len() <= 80), "{help}");
     }
 }

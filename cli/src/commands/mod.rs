@@ -39,6 +39,8 @@ enum Command {
     #[command(flatten)]
     Client(Box<client::Command>),
     Completion(completion::CompletionFlags),
+    /// List all commands
+    Commands,
     #[cfg(node)]
     #[command(flatten)]
     Node(Box<node::Command>),
@@ -71,6 +73,10 @@ impl Invocation {
             Self::Top(cli) => match cli.command {
                 Command::Client(command) => client::run(*command, &cli.connection, crate::COMMIT),
                 Command::Completion(flags) => completion::run(flags).map(|()| ExitCode::SUCCESS),
+                Command::Commands => {
+                    print!("{}", help::all());
+                    Ok(ExitCode::SUCCESS)
+                }
                 #[cfg(node)]
                 Command::Node(command) => command.run(),
             },

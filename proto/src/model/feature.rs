@@ -105,6 +105,8 @@ pub enum Feature {
     Boots,
     /// A stack has a second standby, and its data leaves a node whose disk is full or whose link keeps failing.
     SecondFaults,
+    /// The gateway's settings have a base domain.
+    BaseDomain,
 }
 
 impl Feature {
@@ -150,6 +152,7 @@ impl Feature {
             | Self::NamespacePoints
             | Self::Boots
             | Self::SecondFaults
+            | Self::BaseDomain
             | Self::MountOrder => 17,
         }
     }

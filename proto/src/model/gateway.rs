@@ -44,6 +44,9 @@ pub struct GatewaySettings {
     pub records: Option<RecordSettings>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub floating: Option<FloatingAddress>,
+    /// Routes without a host, and environments, get names below it. Stored since cluster version 17.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub domain: String,
 }
 
 /// For certificates by DNS-01, and for address records.
@@ -238,6 +241,7 @@ impl Default for GatewaySettings {
             dns: None,
             records: None,
             floating: None,
+            domain: String::new(),
         }
     }
 }

@@ -253,7 +253,7 @@ table! {
 
     // Compose files
     ROUTE_KEY = "x-route", [ComposeService],
-        Mapping { short: "a route or false, also in a list", family: ROUTE_LABEL,
+        Mapping { short: "a route, a port or false, also in a list", family: ROUTE_LABEL,
             renamed: &[("host", ROUTE_LABEL), ("path", ROUTE_LABEL)] },
         "", Stack, "Sets `skep.route` and its options; `host` and `path` may be lists";
     PRE_DEPLOY_KEY = "x-pre-deploy", [ComposeService], Text("a mapping with command, like a step of pre_start"), "",

@@ -11,8 +11,10 @@ use anyhow::Context;
 use clap::Parser;
 use skep_manifest::{Disk, Input, Options};
 use skep_plan::{How, Prune};
+use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::release::State;
-use skep_stack::{Answer, Request, Revision, StackError, Unattended};
+use skep_stack::settings::Values;
+use skep_stack::{Amendment, Answer, Request, Revision, StackError, Unattended};
 
 use crate::lock;
 use crate::program::duration;
@@ -66,10 +68,39 @@ impl Shell {
             _ if flags.no_prune => Prune::Nothing,
             _ => Prune::Owned,
         };
-        let request = match self.request(source, &flags, &revisions, &mut output) {
-            Ok(request) => request,
-            Err(why) => return Ok(vec![format!("error: {why}")]),
+        match self.request(source, &flags, self.stacks.values(STACK).await?, &revisions, &mut output) {
+            Ok(request) => self.release(request, prune, &flags, output).await,
+            Err(why) => Ok(vec![format!("error: {why}")]),
+        }
+    }
+
+    /// `skep env set` and `unset`.
+    pub async fn change_variable(&self, name: &str, value: Option<&str>) -> anyhow::Result<Output> {
+        self.edit_stack(|stack| match value {
+            Some(value) => drop(stack.variables.insert(name.into(), Confidential(value.into()))),
+            None => drop(stack.variables.remove(name)),
+        })?;
+        let Amendment { request, unused, warnings } = match self.stacks.amendment(STACK).await {
+            Ok(amendment) => amendment,
+            Err(error) => return Ok(vec![format!("error: {error}")]),
         };
+        let unused = unused.iter().map(|name| format!("no service uses {name}"));
+        let output = warnings.into_iter().chain(unused).map(|warning| format!("warning: {warning}")).collect();
+        match request {
+            Some(request) => {
+                self.release(request, Prune::Nothing, &ApplyFlags::try_parse_from(["skep"])?, output).await
+            }
+            None => Ok(output),
+        }
+    }
+
+    async fn release(
+        &self,
+        request: Request,
+        prune: Prune,
+        flags: &ApplyFlags,
+        mut output: Output,
+    ) -> anyhow::Result<Output> {
         let (how, accepted_losses) = (How { force: flags.force, prune }, flags.accept_loss.iter().cloned().collect());
         lock(&self.cluster.journal).clear();
         let answer = match self.stacks.apply(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await
@@ -99,6 +130,7 @@ impl Shell {
         &self,
         source: Source,
         flags: &ApplyFlags,
+        values: Values,
         revisions: &[Revision],
         output: &mut Output,
     ) -> Result<Request, String> {
@@ -121,6 +153,7 @@ impl Shell {
         let (directory, profiles) = (self.directory.clone(), flags.profile.clone());
         let options =
             Options { stack: Some(STACK.into()), directory, environment, profiles, is_swarm, ..Options::default() };
+        let options = Options { stored: values.variables, domain: values.domain, ..options };
         let mut stack = skep_manifest::read(&inputs, &options, self).map_err(|problems| problems.to_string())?;
         if !flags.service.is_empty() {
             stack.select(&flags.service)?;

@@ -150,6 +150,11 @@ impl Shell {
             ["skep", "stack", "deploy", ref rest @ ..] => self.apply(Source::Swarm(variables), flags(rest)?).await?,
             ["skep", "stack", "rollback", ref rest @ ..] => self.apply(Source::Revision, flags(rest)?).await?,
             ["git", "push", ref rest @ ..] => self.apply(Source::Commit, flags(rest)?).await?,
+            ["skep", "env", "set", variable] => {
+                let (name, value) = variable.split_once('=').context("write NAME=VALUE")?;
+                self.change_variable(name, Some(value)).await?
+            }
+            ["skep", "env", "unset", name] => self.change_variable(name, None).await?,
             ["verdict"] => self.verdict(None, Duration::from_hours(1)).await?,
             ["skep", "stack", "history"] => self.history().await?,
             ["skep", "stack", "ps"] => self.tasks(false),
@@ -184,6 +189,14 @@ impl Shell {
         })
     }
 
+    pub fn edit_stack(&self, edit: impl FnOnce(&mut Stack)) -> Result<(), ControlError> {
+        let (state, path) = (self.cluster.state(), Stack::path(STACK));
+        let mut stack = state.stack(STACK)?;
+        edit(&mut stack);
+        let draft = Draft::new(state.document(&path).as_deref(), path, stack.content());
+        self.cluster.change(|world| world.execute(Write::Put(draft).into()))
+    }
+
     /// The inner result is the cluster's answer.
     async fn change_by_hand(&self, words: &[&str]) -> anyhow::Result<Result<(), ControlError>> {
         Ok(match *words {
@@ -203,11 +216,8 @@ impl Shell {
                 self.remove_stack()
             }
             ["skep", "stack", "files", "reset", _] => {
-                let state = self.cluster.state();
-                let (path, stack) =
-                    (Stack::path(STACK), Stack { emptied_at: state.index() + 1, ..state.stack(STACK)? });
-                let draft = Draft::new(state.document(&path).as_deref(), path, stack.content());
-                self.cluster.change(|world| world.execute(Write::Put(draft).into()))
+                let next = self.cluster.state().index() + 1;
+                self.edit_stack(|stack| stack.emptied_at = next)
             }
             ["skep", "node", "update", "--availability", availability, node] => {
                 let id = self.machines.named(node)?.id;

@@ -1,15 +1,7 @@
 # shellcheck shell=bash
 # Run by advice.rs, in an empty folder that the nodes m1 and w1 see too.
-exec >&2
-# Each command runs, also after another has failed.
-trap 'echo "FAILED in line $LINENO: $(sed -n "${LINENO}p" "$script")"; status=1' ERR
-script=$(realpath "$0") status=0
-skep() { "$SKEP" "$@"; }
-# TEXT COMMAND...: the command succeeds, and prints the text.
-says() { "${@:2}" >../said 2>&1 && grep -qe "$1" ../said || { cat ../said; false; }; }
-# TEXT COMMAND...: the command needs a fault or a server that this cluster does not have, and says so.
-refused() { ! "${@:2}" >../said 2>&1 && grep -qe "$1" ../said || { cat ../said; false; }; }
-soon() { for _ in {1..90}; do "$@" && return; sleep 1; done; false; }
+# shellcheck source-path=SCRIPTDIR
+. "$(dirname "$0")/session.sh"
 
 mkdir -p shop/config
 cd shop || exit
@@ -62,7 +54,7 @@ refused 'document stack.skep/none not found' skep doctor --discard stack.skep/no
 
 skep backup-target add offsite s3://backups/shop --endpoint "$ENDPOINT" --keys-file "$KEYS" >../password
 skep backup-target resume
-skep stack protect shop --backup never --exclude ./config -d
+skep stack protect shop --backup never --exclude ./config --standbys 1 -d
 skep stack protect shop --off
 skep stack backup shop
 refused 'in progress' skep stack backup shop --cancel

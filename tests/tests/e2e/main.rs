@@ -5,6 +5,7 @@ mod administration;
 mod admission;
 mod advice;
 mod alone;
+mod application;
 mod apply;
 mod apply_cluster;
 mod apply_ends;

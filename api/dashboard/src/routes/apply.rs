@@ -16,6 +16,7 @@ use skep_manifest::{Input, Options, Stack};
 use skep_operations::Backend;
 use skep_plan::{How, Prune, Refusal};
 use skep_proto::model::role::Role;
+use skep_stack::settings::Values;
 use skep_stack::{Request, StackError, Stacks};
 
 use super::page::respond_once;
@@ -69,14 +70,17 @@ async fn apply(backend: Backend, text: String, name: String, seen: Option<String
     let of_thread = Arc::clone(&stacks);
     // Parsed files cannot move between threads, and large ones take a while.
     let read = skep_io::task::spawn_blocking(move || {
-        let input = Input { name: STANDARD_INPUT.to_owned(), text, directory: "/".into() };
+        let inputs = [Input { name: STANDARD_INPUT.to_owned(), text, directory: "/".into() }];
         let stack = Some(name).filter(|name| !name.is_empty());
         let options = Options { stack, directory: "/".into(), env_files: Some(Vec::new()), ..Options::default() };
         // `env_file: /etc/shadow` must not find the manager's.
-        let opened = skep_manifest::open(&[input], &options, &Isolated);
-        if opened.name.is_empty() {
+        let name = skep_manifest::open(&inputs, &options, &Isolated).name;
+        if name.is_empty() {
             return Err(Refused("the stack has no name: fill in the field Stack, or add name: to the file".into()));
         }
+        let Values { variables: stored, domain } = runtime.block_on(of_thread.values(&name))?;
+        let options = Options { stored, domain, ..options };
+        let opened = skep_manifest::open(&inputs, &options, &Isolated);
         let last = if opened.is_sound() { runtime.block_on(of_thread.revisions(&opened.name))?.pop() } else { None };
         let objects = last.as_ref().map_or(&[][..], |last| &last.wanted.objects);
         let needs_context = opened.is_sound() && opened.has_manifests(objects);

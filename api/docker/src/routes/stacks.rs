@@ -12,9 +12,10 @@ use serde::Deserialize;
 use skep_proto::model::stack::release::Release;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::sealed::{self, Recipient};
+use skep_stack::settings::Values;
 use skep_stack::{
-    Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult, StackContext,
-    StackLimit, Stacks,
+    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult,
+    StackContext, StackLimit, Stacks,
 };
 
 use crate::error::ApiError;
@@ -35,6 +36,8 @@ pub(crate) fn routes() -> Router<App> {
         .route("/skep/stacks/{name}/revisions/{number}/result", post(mark))
         .route("/skep/stacks/{name}/export", get(export))
         .route("/skep/stacks/{name}/context", get(context))
+        .route("/skep/stacks/{name}/variables", get(variables))
+        .route("/skep/stacks/{name}/amendment", get(amendment))
         .route("/skep/stacks/{name}/recipient", post(recipient))
 }
 
@@ -126,6 +129,16 @@ async fn export(
 /// `GET /skep/stacks/{name}/context`: what a client must know of the cluster to read manifests for a stack.
 async fn context(app: App, Path(name): Path<String>) -> Result<Json<StackContext>, ApiError> {
     Ok(Json(Stacks::new(app.backend)?.context(&name).await?))
+}
+
+/// `GET /skep/stacks/{name}/variables`: the values of a stack's stored variables, and the cluster's base domain.
+async fn variables(app: App, Path(name): Path<String>) -> Result<Json<Values>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.values(&name).await?))
+}
+
+/// `GET /skep/stacks/{name}/amendment`: the apply that gives a stack's services its stored variables (`skep env set`).
+async fn amendment(app: App, Path(name): Path<String>) -> Result<Json<Amendment>, ApiError> {
+    Ok(Json(Stacks::new(app.backend)?.amendment(&name).await?))
 }
 
 /// `POST /skep/stacks/{name}/recipient`: the public key for which the secrets of a stack are encrypted.

@@ -28,6 +28,20 @@ pub fn read(file: FileId, text: &str, outer: &Variables, into: &mut Variables, p
     }
 }
 
+/// The lines of a file that set these variables.
+pub fn only(text: &str, is_wanted: impl Fn(&str) -> bool) -> String {
+    let (mut rest, mut kept) = (text.strip_prefix('\u{feff}').unwrap_or(text).trim_start(), String::new());
+    while !rest.is_empty() {
+        let mut found = Variables::new();
+        let length = one(rest, SourceLocation::default(), &Variables::new(), &mut found, &mut Problems::new());
+        if found.keys().any(|name| is_wanted(name)) {
+            kept.push_str(&rest[..length]);
+        }
+        rest = rest[length..].trim_start();
+    }
+    kept
+}
+
 /// Reads plain `NAME=VALUE` lines, without quotes or interpolation (`format: raw`, and `docker run --env-file`).
 pub fn read_raw(file: FileId, text: &str, outer: &Variables, into: &mut Variables, problems: &mut Problems) {
     for (number, line) in text.lines().enumerate() {

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use super::Project;
+use skep_plan::sources::Environment;
+use skep_proto::text::listed;
+
 use super::interpolate::{Interpolation, Variables};
 use super::merge::{merge, merge_services, without_resets};
 use super::paths::{self, Base};
 use super::variables::EnvFile;
+use super::{Project, addresses, environment};
 use crate::decode::{entries, items, text as one_text, texts, unknown_key};
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{Disk, Document, MOST_FILES, Options};
+use crate::sources::Need;
 use crate::text;
 use crate::yaml::{self, Entry, Node, Value};
 
@@ -22,22 +26,40 @@ const MAX_VALUES: usize = 1_000_000;
 const MAX_EXTENDS: usize = 50;
 
 pub fn load(documents: Vec<Document>, options: &Options, disk: &dyn Disk, problems: &mut Problems) -> Project {
-    let mut loader =
-        Loader { options, disk, problems, files: 0, weight: 0, cache: BTreeMap::new(), including: Vec::new() };
     let mut variables = match documents.is_empty() {
         true => options.environment.clone(),
-        false => loader.variables(&options.directory, options.env_files.as_deref(), &options.environment),
+        false => Loader::new(options, disk, problems).project_variables(),
     };
-    let (name, name_location) = name(&documents, options, &variables, loader.problems);
-    // Files may use the variable, and containers receive it (Compose Specification, "Version and name").
-    variables.insert(PROJECT_NAME.to_owned(), name.clone());
-    let documents = documents.into_iter().map(|d| (d.node, d.directory)).collect();
-    let tree = loader.merged(documents, &options.directory, &variables).map(|tree| without_resets(&tree));
-    let mut inactive = Vec::new();
-    let tree = tree.map(|tree| in_profiles(&tree, &profiles(options, &variables), &mut inactive, problems));
-    Project { name, name_location, tree, inactive, variables }
+    let Some(environment) = &options.own_environment else {
+        let (name, name_location) = name(&documents, options, &variables, problems);
+        return Project { name_location, ..Loader::new(options, disk, problems).project(name, &documents, variables) };
+    };
+    // Of production's variables, only those that name the project count.
+    let of_production = Options { own_environment: None, env_files: None, stored: Variables::new(), ..options.clone() };
+    let naming = Loader::new(&of_production, disk, &mut Problems::new()).project_variables();
+    let own = documents
+        .last()
+        .map(|last| last.node.location.file)
+        .filter(|file| environment.has_override && documents.iter().any(|other| other.node.location.file != *file));
+    let shared = &documents[..documents.iter().take_while(|one| Some(one.node.location.file) != own).count()];
+    let (project, name_location) = name(shared, options, &naming, &mut Problems::new());
+    let mut paths = options.environment.clone();
+    paths.retain(|name, _| ["HOME", "PWD"].contains(&name.as_str()));
+    paths.insert("COMPOSE_PROFILES".to_owned(), "*".to_owned());
+    let all_profiles = Options { profiles: Vec::new(), domain: String::new(), ..options.clone() };
+    let defaults = Loader::new(&all_profiles, disk, &mut Problems::new()).project(project.clone(), shared, paths);
+    variables.insert(ENVIRONMENT.to_owned(), environment.name.clone());
+    let mut loaded = Loader::new(options, disk, problems).project(environment.stack(&project), &documents, variables);
+    if let Some((tree, defaults)) = loaded.tree.as_mut().zip(defaults.tree.as_ref()) {
+        *tree = environment::own_files(tree, defaults, environment, problems);
+    }
+    Project { production: project, name_location, defaults: Some(Box::new(defaults)), ..loaded }
 }
 
+/// The variable with the name of an environment other than production.
+const ENVIRONMENT: &str = "SKEP_ENVIRONMENT";
+/// The variable with the stack's name below the base domain.
+const HOST: &str = "SKEP_HOST";
 /// The variable with the stack's name.
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
@@ -106,14 +128,60 @@ struct Loader<'a> {
     including: Vec<PathBuf>,
 }
 
-impl Loader<'_> {
-    /// The variables of a project: those of the caller override those of the files.
+impl<'a> Loader<'a> {
+    fn new(options: &'a Options, disk: &'a dyn Disk, problems: &'a mut Problems) -> Self {
+        Self { options, disk, problems, files: 0, weight: 0, cache: BTreeMap::new(), including: Vec::new() }
+    }
+
+    fn project(mut self, name: String, documents: &[Document], mut variables: Variables) -> Project {
+        let options = self.options;
+        // Files may use the variable, and containers receive it (Compose Specification, "Version and name").
+        variables.insert(PROJECT_NAME.to_owned(), name.clone());
+        if !options.domain.is_empty() {
+            variables.entry(HOST.to_owned()).or_insert_with(|| addresses::host(&name, &options.domain));
+        }
+        let documents = documents.iter().map(|one| (one.node.clone(), one.directory.clone())).collect();
+        let tree = self.merged(documents, &options.directory, &variables).map(|tree| without_resets(&tree));
+        let tree = tree.map(|tree| addresses::complete(&tree, &name, options, self.problems));
+        let mut inactive = Vec::new();
+        let tree = tree.map(|tree| in_profiles(&tree, &profiles(options, &variables), &mut inactive, self.problems));
+        Project { production: name.clone(), name, tree, inactive, variables, ..Project::default() }
+    }
+
+    /// The caller's override the stored ones, and those the files'. A warning names each that is overridden.
+    fn project_variables(&mut self) -> Variables {
+        let Options { directory, env_files, environment, stored, .. } = self.options;
+        let outer = Variables::from_iter(stored.clone().into_iter().chain(environment.clone()));
+        let mut variables = self.of_files(directory, env_files.as_deref(), &outer);
+        let is_cloned = self.options.earlier_dotenv.is_some();
+        let others = |given: &Variables| {
+            let differ = stored.iter().filter(|(name, value)| given.get(*name).is_some_and(|own| own != *value));
+            Some(listed(&Vec::from_iter(differ.map(|(name, _)| name.clone())), "and")).filter(|names| !names.is_empty())
+        };
+        if let (Some(names), false) = (others(&variables), is_cloned) {
+            let text = format!("the stored value of {names} wins over the file's; `skep env unset` removes it");
+            self.problems.warn(SourceLocation::default(), text);
+        }
+        if let Some(names) = others(environment) {
+            self.problems.warn(SourceLocation::default(), format!("your shell's {names} wins over the stored value"));
+        }
+        variables.extend(outer);
+        variables
+    }
+
+    /// The variables of an included project: those of the caller override those of the files.
     fn variables(&mut self, directory: &Path, files: Option<&[PathBuf]>, outer: &Variables) -> Variables {
+        let mut variables = self.of_files(directory, files, outer);
+        variables.extend(outer.clone());
+        variables
+    }
+
+    fn of_files(&mut self, directory: &Path, files: Option<&[PathBuf]>, outer: &Variables) -> Variables {
         let mut variables = Variables::new();
-        let default = [directory.join(".env")];
+        let default = [directory.join(Environment::dotenv(self.options.own_environment.as_ref()))];
         for path in files.unwrap_or(&default) {
             let file = EnvFile { path, is_raw: false, named_at: SourceLocation::default() };
-            match file.read(self.disk, outer, &mut variables, self.problems) {
+            match file.read_in((self.options, self.disk), outer, &mut variables, self.problems) {
                 Ok(()) => {}
                 Err(error) if files.is_none() && error.kind() == std::io::ErrorKind::NotFound => {}
                 // Like Compose, ignores a directory with this name.
@@ -127,7 +195,6 @@ impl Loader<'_> {
                 }
             }
         }
-        variables.extend(outer.iter().map(|(k, v)| (k.clone(), v.clone())));
         variables
     }
 
@@ -206,7 +273,9 @@ impl Loader<'_> {
             Some(directory) => path(&directory, self),
             None => first.parent().map(Path::to_owned).unwrap_or_default(),
         };
-        let env_files: Option<Vec<PathBuf>> = env_files.map(|list| list.iter().map(|f| path(f, self)).collect());
+        let own_file = |file: &String| self.options.own_environment.as_ref().map_or(file.clone(), |own| own.file(file));
+        let env_files: Option<Vec<PathBuf>> =
+            env_files.map(|all| all.iter().map(|f| path(&own_file(f), self)).collect());
         self.files += 1;
         if self.files > MOST_FILES {
             self.problems.add(item.location, format!("more than {MOST_FILES} files are included"));
@@ -282,6 +351,7 @@ impl Loader<'_> {
         let node = match content {
             Ok(content) => {
                 let file = self.problems.file(&path.display().to_string(), &content);
+                self.problems.keep(file, &content, Need::Whole);
                 let documents = yaml::parse(file, &content, self.problems);
                 documents.into_iter().next()
             }
@@ -385,7 +455,7 @@ fn without(node: &Rc<Node>, key: &str) -> Rc<Node> {
 }
 
 /// Whether the values are equal, regardless of their locations.
-fn is_equal(a: &Node, b: &Node) -> bool {
+pub(super) fn is_equal(a: &Node, b: &Node) -> bool {
     match (&a.value, &b.value) {
         (Value::Sequence(a), Value::Sequence(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_equal(a, b)),
         (Value::Mapping(a), Value::Mapping(b)) => {

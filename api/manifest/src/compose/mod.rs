@@ -3,9 +3,11 @@
 //! Keys that skep does not support are problems with their location. Objects are named `STACK_NAME` like by `docker
 //! stack deploy`, so that both commands manage the same stack.
 
+mod addresses;
 pub(crate) mod checkout;
 mod directives;
 pub mod dotenv;
+mod environment;
 pub mod export;
 mod files;
 pub mod interpolate;
@@ -38,6 +40,10 @@ pub use service::service_name;
 #[derive(Debug, Default)]
 pub struct Project {
     pub name: String,
+    /// The name of the project, which production's stack has.
+    pub production: String,
+    /// For another environment: the files that it shares with production, read without any variables.
+    defaults: Option<Box<Project>>,
     /// Where the files give the name.
     pub name_location: Option<SourceLocation>,
     tree: Option<Rc<Node>>,
@@ -78,6 +84,11 @@ pub fn read(project: &Project, scope: &Scope<'_>, problems: &mut Problems) -> Pa
     service::read_links(top.services, &mut services, problems);
     if !scope.options.is_swarm {
         service::read_shared_networks(top.services, &mut services, problems);
+    }
+    if let Some(defaults) = &project.defaults {
+        let disk = &super::reader::NoDisk;
+        let production = read(defaults, &Scope { stack: &defaults.name, disk, ..*scope }, &mut Problems::new());
+        environment::separate(&mut services, &production.services, scope, problems);
     }
     let volumes = network::declared(names.volumes, &services);
     let checkout = (!scope.options.is_swarm)
@@ -143,6 +154,8 @@ impl<'a> TopLevel<'a> {
 
 #[cfg(test)]
 mod container_keys_tests;
+#[cfg(test)]
+mod environment_tests;
 #[cfg(test)]
 mod load_tests;
 #[cfg(test)]

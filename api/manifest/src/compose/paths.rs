@@ -116,13 +116,14 @@ fn with_path(node: &Rc<Node>, text: String) -> Rc<Node> {
     Rc::new(absolute)
 }
 
-fn fields(node: &Rc<Node>, change: impl Fn(&Entry) -> Option<Rc<Node>>) -> Rc<Node> {
+/// A mapping in which `change` has replaced some values.
+pub(super) fn fields(node: &Rc<Node>, mut change: impl FnMut(&Entry) -> Option<Rc<Node>>) -> Rc<Node> {
     let Value::Mapping(entries) = &node.value else { return node.clone() };
     let changed = entries.iter().map(|e| Entry { value: change(e).unwrap_or_else(|| e.value.clone()), ..e.clone() });
     Rc::new(Node::new(node.location, Value::Mapping(changed.collect()), node.tag))
 }
 
-fn items(node: &Rc<Node>, change: impl Fn(&Rc<Node>) -> Rc<Node>) -> Rc<Node> {
+pub(super) fn items(node: &Rc<Node>, change: impl FnMut(&Rc<Node>) -> Rc<Node>) -> Rc<Node> {
     let Value::Sequence(list) = &node.value else { return node.clone() };
     Rc::new(Node::new(node.location, Value::Sequence(list.iter().map(change).collect()), node.tag))
 }

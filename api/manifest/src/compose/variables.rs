@@ -8,7 +8,8 @@ use skep_plan::variables::{Part, VariableUse};
 use super::dotenv;
 use super::interpolate::Variables;
 use crate::problem::{Problems, SourceLocation};
-use crate::reader::{Disk, VariableFile};
+use crate::reader::{Disk, Options, VariableFile};
+use crate::sources::Need;
 use crate::stack::StackService;
 use crate::yaml::{Entry, Node, Value};
 
@@ -31,18 +32,60 @@ impl EnvFile<'_> {
         into: &mut Variables,
         problems: &mut Problems,
     ) -> io::Result<()> {
+        self.parse(|| disk.read_variables(self.path), outer, into, problems)
+    }
+
+    /// The same for a project. Its `.env` has the stored variables as its last lines, and so need not exist.
+    pub(super) fn read_in(
+        &self,
+        (options, disk): (&Options, &dyn Disk),
+        outer: &Variables,
+        into: &mut Variables,
+        problems: &mut Problems,
+    ) -> io::Result<()> {
+        if self.path != options.dotenv() {
+            return self.read(disk, outer, into, problems);
+        }
+        let has_stand_in = options.earlier_dotenv.is_some() || !options.stored.is_empty();
+        let content = || match disk.read_variables(self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && has_stand_in => Ok(VariableFile {
+                content: options.earlier_dotenv.clone().unwrap_or_default().into(),
+                is_secret: false,
+            }),
+            found => found,
+        };
+        self.parse(content, outer, into, problems)?;
+        let bytes = options.stored.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if self.is_named() && problems.spend(bytes, self.named_at) {
+            into.extend(options.stored.clone());
+        }
+        Ok(())
+    }
+
+    /// Whether a service names it, and so gets all its variables.
+    fn is_named(&self) -> bool {
+        self.named_at != SourceLocation::default()
+    }
+
+    fn parse(
+        &self,
+        content: impl FnOnce() -> io::Result<VariableFile>,
+        outer: &Variables,
+        into: &mut Variables,
+        problems: &mut Problems,
+    ) -> io::Result<()> {
         // An exceeded budget is a problem already, and no further file is read.
         if !problems.spend(0, self.named_at) {
             return Ok(());
         }
-        let VariableFile { content, is_secret, added } = disk.read_variables(self.path)?;
+        let VariableFile { content, is_secret } = content()?;
         let text = dotenv::decode(content).map_err(io::Error::other)?;
-        let bytes: usize = added.iter().map(|(name, value)| name.len() + value.len()).sum();
-        if !problems.spend(text.len() + bytes, self.named_at) {
+        if !problems.spend(text.len(), self.named_at) {
             return Ok(());
         }
         let read = if self.is_raw { dotenv::read_raw } else { dotenv::read };
         let file = problems.file(&self.path.display().to_string(), if is_secret { "" } else { &text });
+        problems.keep(file, &text, if self.is_named() { Need::Whole } else { Need::UsedVariables });
         if is_secret {
             // Messages quote their lines, and what follows a `$` may be a part of a password.
             let mut own = Problems::new();
@@ -58,7 +101,6 @@ impl EnvFile<'_> {
         } else {
             read(file, &text, outer, into, problems);
         }
-        into.extend(added);
         Ok(())
     }
 }

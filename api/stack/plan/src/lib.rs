@@ -20,6 +20,7 @@ mod namespaces;
 pub mod object;
 mod observed;
 mod owner;
+pub mod sources;
 mod text;
 pub mod variables;
 mod volumes;

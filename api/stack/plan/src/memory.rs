@@ -10,6 +10,7 @@ pub fn remembered(wanted: &Wanted, plan: &Plan, observed: &Observed) -> Wanted {
     let mut whole = Wanted {
         scope: Vec::new(),
         is_rollback: false,
+        is_amendment: false,
         directives: wanted.directives.remembered(),
         followers: BTreeMap::new(),
         other_names: BTreeMap::new(),

@@ -10,6 +10,7 @@ use skep_proto::model::{Dialect, FileKind, NetworkSpec, ServiceSpec};
 use super::checkout::Checkout;
 use super::directives::Directives;
 use super::object::Object;
+use super::sources::Sources;
 
 /// Clients send it and revisions store it, with specs in Docker's JSON, so fields may only be added.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -42,6 +43,10 @@ pub struct Wanted {
     /// The stack comes from an earlier revision, so the objects of later ones may be removed.
     #[serde(rename = "is_return", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
+    /// It is the last revision with other variables. It takes its files from the cluster as a rollback does, but is
+    /// released and undone as an apply is.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_amendment: bool,
     /// Services of earlier files that the given files change, by name: (spec before, spec after).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty", with = "as_json")]
     pub followers: BTreeMap<String, (ServiceSpec, ServiceSpec)>,
@@ -56,6 +61,9 @@ pub struct Wanted {
     pub checkout: Option<Checkout>,
     #[serde(default, skip_serializing_if = "Directives::is_empty")]
     pub directives: Directives,
+    /// `None` for manifests of Kubernetes, for very large files, and from earlier clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<Box<Sources>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +84,11 @@ pub fn references(spec: &ServiceSpec) -> impl Iterator<Item = (FileKind, String)
 }
 
 impl Wanted {
+    /// Whether it brings back specs that the stack has had before.
+    pub fn returns(&self) -> bool {
+        self.is_rollback && !self.is_amendment
+    }
+
     /// The dialect in which the request asks for one of its services.
     pub fn dialect_of(&self, service: &str) -> Dialect {
         let own = self.services.get(service).map_or(Dialect::Swarm, ServiceSpec::dialect);

@@ -25,7 +25,7 @@ pub fn add_to(
         plan.notes.extend(review.notes);
         warnings.extend(review.warnings);
         // The way back to an earlier release stays open.
-        if wanted.is_rollback {
+        if wanted.returns() {
             warnings.extend(review.faults);
         } else {
             plan.refusals.extend(review.faults.into_iter().map(|message| Refusal { about: name.clone(), message }));

@@ -185,5 +185,6 @@ fn shown(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Following {
 /// See [`Following::replaced_by`].
 fn replaced_by(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Option<u64> {
     let own = follow.released.as_ref()?.revision?;
-    Some(History::of(state, stack).ok()?.last_number()).filter(|last| *last > own)
+    let history = History::of(state, stack).ok()?;
+    history.revisions.iter().rfind(|one| !one.is_amendment).map(|last| last.number).filter(|last| *last > own)
 }

@@ -84,7 +84,8 @@ impl NewRelease {
             source: clip(&request.source).to_owned(),
             services: accepted.awaited.iter().map(|name| (name.clone(), unwritten(name))).collect(),
             // Swarm and Kubernetes undo nothing, and a rollback is never rolled back.
-            can_undo: request.wanted.checkout.is_some() && state.managers_support(Feature::Stacks),
+            can_undo: (request.wanted.checkout.is_some() || request.wanted.is_amendment)
+                && state.managers_support(Feature::Stacks),
             ..Release::default()
         };
         let (mut replaced, mut removed) =

@@ -67,7 +67,7 @@ fn variables_come_from_encrypted_files_and_from_the_stack_and_no_error_quotes_th
         let mut vault = Vault::of(&*state, "shop").unwrap();
         vault.variables.extend(stored.map(|value| ("A".to_owned(), value.to_owned())));
         let text = format!("services: {{web: {{image: x, {keys}}}}}");
-        let options = Options { directory: "/shop".into(), ..Options::default() };
+        let options = Options { directory: "/shop".into(), stored: vault.variables.clone(), ..Options::default() };
         let input = Input { name: "compose.yml".into(), text, directory: "/shop".into() };
         match skep_manifest::read(&[input], &options, &Commit(vault, name, content)) {
             Ok(stack) => stack.parts.services[0].spec.task.containers[0].env.join(" "),

@@ -14,7 +14,7 @@ use skep_proto::model::document::{Kind, Unreadable};
 
 use super::age::{self, AgeError, Encrypted};
 
-/// A stack's variables and its private key. The leader hands it to the process that reads a commit, and to no API.
+/// A stack's variables and its private key. The leader hands it to the process that reads a commit. No API returns the key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Vault {
     pub variables: BTreeMap<String, String>,
@@ -46,31 +46,30 @@ impl Vault {
         variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(*value, &format!("${{{name}}}")))
     }
 
-    /// Reads a file of variables, which may be encrypted. `FILE.age` stands in for a missing `FILE`, and the stack's
-    /// variables are a part of the `.env` of the `project` directory.
+    /// Reads a file of variables, which may be encrypted. `FILE.age` stands in for a missing `FILE`.
     ///
     /// # Errors
     /// Those of the disk, and for a file that is damaged or for another key.
     pub fn read(&self, disk: &dyn Disk, path: &Path, project: &Path) -> io::Result<VariableFile> {
-        let added = if path == project.join(".env") { self.variables.clone() } else { BTreeMap::new() };
         let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
         let (content, is_stand_in) = match disk.read(path, MAX_BYTES) {
             Err(missing) if is_missing(&missing) => match disk.read(&path.with_added_extension("age"), MAX_BYTES) {
-                Err(error) if is_missing(&error) && added.is_empty() => return Err(missing),
-                Err(error) if is_missing(&error) => (Vec::new(), true),
+                Err(error) if is_missing(&error) => return Err(missing),
                 content => (content?, true),
             },
             content => (content?, false),
         };
         if !age::is_age(&content) {
-            return Ok(VariableFile { content, is_secret: false, added });
+            return Ok(VariableFile { content, is_secret: false });
         }
         let open = |file: Encrypted| file.decrypt(&self.identity.ok_or(AgeError::NotRecipient)?);
         match Encrypted::parse(&content).and_then(open) {
-            Ok(content) => Ok(VariableFile { content, is_secret: true, added }),
+            Ok(content) => Ok(VariableFile { content, is_secret: true }),
             // It is that of another stack from the same repository.
-            Err(AgeError::NotRecipient) if is_stand_in && !added.is_empty() => {
-                Ok(VariableFile { added, ..VariableFile::default() })
+            Err(AgeError::NotRecipient)
+                if is_stand_in && path == project.join(".env") && !self.variables.is_empty() =>
+            {
+                Ok(VariableFile::default())
             }
             Err(why) => Err(io::Error::other(format!("{why}: write it again with `skep secret encrypt`"))),
         }

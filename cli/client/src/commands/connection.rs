@@ -13,6 +13,7 @@ pub(super) mod context;
 
 use context::DockerContext;
 
+const HEADING: &str = "Connection";
 const DEFAULT_SOCKET: &str = "/run/skep/docker.sock";
 /// Exists also while a server's daemon does not run.
 const DEFAULT_ROOT: &str = "/var/lib/skep";
@@ -21,27 +22,27 @@ const DEFAULT_ROOT: &str = "/var/lib/skep";
 #[derive(Debug, Clone, Default, Args)]
 pub struct Connection {
     /// Daemon to connect to, unix:///PATH, tcp://HOST:PORT or ssh://USER@HOST [default: DOCKER_HOST, else unix:///run/skep/docker.sock]
-    #[arg(short = 'H', long = "host", global = true)]
+    #[arg(short = 'H', long = "host", global = true, help_heading = HEADING)]
     host: Option<String>,
     /// Context of the docker CLI that names the daemon [default: DOCKER_CONTEXT]
-    #[arg(long, global = true, hide_short_help = true, conflicts_with = "host")]
+    #[arg(long, global = true, help_heading = HEADING, hide_short_help = true, conflicts_with = "host")]
     context: Option<String>,
     /// Use TLS and verify the daemon [default: DOCKER_TLS_VERIFY]
-    #[arg(long, global = true, hide_short_help = true, num_args = 0..=1, require_equals = true,
+    #[arg(long, global = true, help_heading = HEADING, hide_short_help = true, num_args = 0..=1, require_equals = true,
         default_missing_value = "true")]
     tlsverify: Option<bool>,
     /// Use TLS without verifying the daemon; implied by --tlsverify
-    #[arg(long, global = true, hide_short_help = true, num_args = 0..=1, require_equals = true,
+    #[arg(long, global = true, help_heading = HEADING, hide_short_help = true, num_args = 0..=1, require_equals = true,
         default_missing_value = "true")]
     tls: Option<bool>,
     /// Certificates of the authorities that sign the daemon's [default: ca.pem in DOCKER_CERT_PATH, else ~/.docker]
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true, help_heading = HEADING, hide_short_help = true)]
     tlscacert: Option<PathBuf>,
     /// Certificate of this client [default: cert.pem there]
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true, help_heading = HEADING, hide_short_help = true)]
     tlscert: Option<PathBuf>,
     /// Key of this client [default: key.pem there]
-    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(long, global = true, help_heading = HEADING, hide_short_help = true)]
     tlskey: Option<PathBuf>,
 }
 

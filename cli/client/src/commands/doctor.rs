@@ -98,7 +98,7 @@ fn word(outcome: Outcome) -> &'static str {
 }
 
 /// A problem with its cause and all its advice, except that which leads here.
-fn finding(finding: &Finding) -> Vec<String> {
+pub fn finding(finding: &Finding) -> Vec<String> {
     let advice = finding.advice.iter().filter(|advice| advice.command != "skep doctor");
     let advice = advice.map(|Advice { text, command, .. }| match command.as_str() {
         "" => text.clone(),

@@ -84,6 +84,9 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct UpdateFlags {
+    /// Base domain, like apps.example.com: routes with only a port, and environments, get names below it
+    #[arg(long)]
+    domain: Option<String>,
     /// Port for HTTP [at first: 80]
     #[arg(long)]
     http_port: Option<u16>,
@@ -263,6 +266,7 @@ impl UpdateFlags {
             false => std::fs::read_to_string(&file).with_context(|| format!("reading {file}")),
         };
         let usual = |url: String| if url.is_empty() { GatewaySettings::default().acme_directory } else { url };
+        set(&mut settings.domain, self.domain);
         set(&mut settings.http_port, self.http_port);
         set(&mut settings.https_port, self.https_port);
         set(&mut settings.nodes, repeated(self.nodes));

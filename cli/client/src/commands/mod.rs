@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, encode};
 
+mod application;
 mod apply;
 pub mod backup_file;
 pub mod backup_target;
@@ -59,6 +60,8 @@ use tasks::{TaskFlags, TasksOf};
 #[derive(Debug, Subcommand)]
 pub enum Command {
     Apply(apply::ApplyCommand),
+    #[command(flatten)]
+    Application(application::Verb),
     Swarm(swarm::SwarmCommand),
     Node(node::NodeCommand),
     Service(service::ServiceCommand),
@@ -122,6 +125,7 @@ pub fn run(command: Command, connection: &Connection, commit: &str) -> anyhow::R
     let client = || connection.client();
     match command {
         Command::Apply(command) => block_on(apply::run(command, &client()?))?,
+        Command::Application(verb) => return block_on(application::run(verb, connection)),
         Command::Swarm(command) => block_on(swarm::run(command, &client()?))?,
         Command::Node(command) => block_on(node::run(command, &client()?))?,
         Command::Service(command) => return block_on(service::run(command, &client()?)),

@@ -22,6 +22,8 @@ pub struct ForwardFlags {
     address: IpAddr,
     #[command(flatten)]
     task: TaskChoice,
+    #[command(flatten)]
+    environment: super::project::EnvironmentFlag,
     /// The service
     service: String,
     /// TCP port of its tasks, after that of this machine if it differs; :PORT takes a free one
@@ -48,7 +50,7 @@ impl FromStr for Ports {
 }
 
 pub async fn run(mut flags: ForwardFlags, client: &Client) -> anyhow::Result<()> {
-    super::project::qualify_services(client, vec![&mut flags.service]).await;
+    super::project::qualify_services(client, vec![&mut flags.service], &flags.environment).await?;
     let container = flags.task.container(client, &flags.service).await?;
     // Nothing listens on port 0, so this only asks for the permission.
     let asked = client.hijack(&format!("/containers/{container}/dial?port=0"), Bytes::new()).await;

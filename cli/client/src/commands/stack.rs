@@ -107,23 +107,7 @@ enum Action {
         json: bool,
     },
     /// Return a stack to an earlier revision
-    Rollback {
-        #[command(flatten)]
-        stack: StackName,
-        /// The revision, as `skep stack history` lists it [default: the newest before the last apply that did not fail]
-        revision: Option<u64>,
-        /// Only show what would be changed
-        #[arg(long)]
-        dry_run: bool,
-        /// Keep the secrets that the services have now, and not those of the revision
-        #[arg(long)]
-        keep_secrets: bool,
-        /// Accepted as in earlier releases; a rollback builds nothing
-        #[arg(long, hide = true)]
-        no_build: bool,
-        #[command(flatten)]
-        how: Box<super::apply::ApplyOptions>,
-    },
+    Rollback(Box<RollbackFlags>),
     #[command(flatten)]
     Follow(super::follow::FollowAction),
     #[command(flatten)]
@@ -135,6 +119,25 @@ enum Action {
         #[arg(required = true)]
         stacks: Vec<String>,
     },
+}
+
+#[derive(Debug, Args)]
+pub struct RollbackFlags {
+    #[command(flatten)]
+    stack: StackName,
+    /// The revision, as `skep stack history` lists it [default: the newest before the last apply that did not fail]
+    revision: Option<u64>,
+    /// Only show what would be changed
+    #[arg(long)]
+    dry_run: bool,
+    /// Keep the secrets that the services have now, and not those of the revision
+    #[arg(long)]
+    keep_secrets: bool,
+    /// Accepted as in earlier releases; a rollback builds nothing
+    #[arg(long = "no-build", hide = true)]
+    _no_build: bool,
+    #[command(flatten)]
+    how: ApplyOptions,
 }
 
 /// Create or change a stack from Compose files
@@ -216,25 +219,28 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
         Action::Diff(flags) => super::apply::diff(*flags, client).await?,
         Action::Export(flags) => super::apply::export::run(flags, client).await?,
         Action::History { stack, json } => history(client, &stack.get()?, json).await?,
-        Action::Rollback { stack, revision, dry_run: true, keep_secrets, how, no_build: _ } => {
-            let (stack, revision) = stack.with_revision(revision, client).await?;
-            super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how).await?;
-        }
-        Action::Rollback { stack, revision, dry_run: false, keep_secrets, how, no_build: _ } => {
-            let (stack, revision) = stack.with_revision(revision, client).await?;
-            how.until_idle(client, &stack).await?;
-            super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await?;
-        }
+        Action::Rollback(flags) => roll_back(*flags, client).await?,
         Action::Protection(action) => super::protection::run(*action, client).await?,
         Action::Follow(action) => super::follow::run(action, client).await?,
         Action::Rm { stacks } => {
             for stack in &stacks {
-                remove(client, stack).await?;
+                ensure!(remove(client, stack).await?, "nothing found in stack: {stack}");
             }
             super::service::advise_of_kept_logs();
         }
     }
     Ok(())
+}
+
+pub async fn roll_back(flags: RollbackFlags, client: &Client) -> anyhow::Result<()> {
+    let RollbackFlags { stack, revision, dry_run, keep_secrets, how, .. } = flags;
+    let (stack, revision) = stack.with_revision(revision, client).await?;
+    if dry_run {
+        return super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how)
+            .await;
+    }
+    how.until_idle(client, &stack).await?;
+    super::apply::apply(client, rollback(client, &stack, revision, keep_secrets).await?, None, &how).await
 }
 
 async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()> {
@@ -250,8 +256,10 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
         }
         None => {}
     }
-    let revisions = revisions?;
+    let mut revisions = revisions?;
     if json {
+        // They have the values of secrets that come from variables.
+        revisions.iter_mut().for_each(|revision| revision.wanted.sources = None);
         println!("{}", serde_json::to_string_pretty(&revisions)?);
         return Ok(());
     }
@@ -315,7 +323,7 @@ async fn rollback(client: &Client, stack: &str, number: Option<u64>, keep_secret
 }
 
 /// The services of a stack; an error when it has none.
-async fn services_of(client: &Client, stack: &str, filter: &[String]) -> anyhow::Result<Vec<Service>> {
+pub async fn services_of(client: &Client, stack: &str, filter: &[String]) -> anyhow::Result<Vec<Service>> {
     let mut wanted = filter_pairs(filter)?;
     wanted.push(("label".to_owned(), vec![format!("{STACK_LABEL}={stack}")]));
     let services: Vec<Service> = client.get(&format!("/services?status=true&filters={}", filters(&wanted))).await?;
@@ -327,7 +335,8 @@ async fn labelled<T: DeserializeOwned>(client: &Client, path: &str, stack: &str)
     client.get(&format!("{path}filters={}", filters(&[("label", &[format!("{STACK_LABEL}={stack}")])]))).await
 }
 
-async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
+/// Returns whether there was anything to remove.
+pub async fn remove(client: &Client, stack: &str) -> anyhow::Result<bool> {
     // Otherwise the leader would continue to create what is removed here.
     let has_followed = super::follow::forget(client, stack).await?;
     cluster::cancel(client, stack).await?;
@@ -340,10 +349,9 @@ async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
         );
     }
     // After an interrupted apply, a stack may have no service.
-    ensure!(
-        has_followed || !(services.is_empty() && networks.is_empty() && files.is_empty()),
-        "nothing found in stack: {stack}"
-    );
+    if services.is_empty() && networks.is_empty() && files.is_empty() {
+        return Ok(has_followed);
+    }
     let gone = stream::iter(&services).map(|service| async move {
         let name = &service.spec.name;
         println!("Removing service {name}");
@@ -373,7 +381,7 @@ async fn remove(client: &Client, stack: &str) -> anyhow::Result<()> {
     {
         advise(&format!("the volumes of {stack} keep their data; `skep volume ls --cluster` shows on which nodes."));
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Removes an object. While tasks that use it are stopping, the removal is repeated for a while.

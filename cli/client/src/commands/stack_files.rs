@@ -70,9 +70,8 @@ pub enum FilesAction {
 pub struct File {
     /// A folder or volume as the Compose file names it, or a path in one: ./config/app.ini
     path: String,
-    /// The stack [default: that of the Compose file in the current directory]
-    #[arg(long)]
-    stack: Option<String>,
+    #[command(flatten)]
+    stack: project::StackFlag,
     /// The node, if each has its own
     #[arg(long)]
     node: Option<String>,
@@ -81,7 +80,7 @@ pub struct File {
 pub async fn run(action: FilesAction, client: &Client) -> anyhow::Result<()> {
     use FilesAction::{Chown, Get, Ls, Put, Reset};
     let (Ls { file, .. } | Get { file, .. } | Put { file, .. } | Chown { file, .. } | Reset { file, .. }) = &action;
-    let (stack, path) = (file.stack.clone().map_or_else(project::of_directory, Ok)?, &file.path);
+    let (stack, path) = (file.stack.clone().get()?, &file.path);
     let node = file.node.as_ref().map(|node| format!("&node={}", encode(node))).unwrap_or_default();
     let route = |end: &str, query: &str| {
         format!("/skep/stacks/{}/storage/{end}?path={}{node}{query}", encode(&stack), encode(path))

@@ -59,6 +59,7 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), S
     } = settings;
     nodes.iter().try_for_each(|text| constraint::parse(text).map(drop)).map_err(|error| error.to_string())?;
     settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
+    check_domain(&settings.domain, state)?;
     way_in::check(settings, state)?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());
     Err(match () {
@@ -82,6 +83,19 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), S
         () => return Ok(()),
     }
     .into())
+}
+
+fn check_domain(domain: &str, state: &State) -> Result<(), String> {
+    if domain.is_empty() {
+        return Ok(());
+    }
+    if !state.supports(skep_proto::model::feature::Feature::BaseDomain) {
+        return Err("a manager runs a release without a base domain: upgrade it first".into());
+    }
+    match skep_proto::model::route::read_host(domain) {
+        Some(host) if host == domain && !host.starts_with('*') && host.parse::<std::net::IpAddr>().is_err() => Ok(()),
+        Some(_) | None => Err(format!("--domain is a name in lower case like apps.example.com, not {domain:?}")),
+    }
 }
 
 /// The certificate that a host's routes ask for.

@@ -23,7 +23,7 @@ use self::filters::Filters;
 use self::filters::forward_auth::ForwardAuth;
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
-pub use read::{parse_network, read};
+pub use read::{parse_network, read, read_host};
 
 /// Routes of one service at most.
 pub const MAX_ROUTES: usize = 1000;

@@ -112,7 +112,8 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, String> {
     }
 }
 
-fn read_host(text: &str) -> Option<String> {
+/// In lower case and without a final dot; empty for all hosts.
+pub fn read_host(text: &str) -> Option<String> {
     let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -39,6 +39,7 @@ record!(GatewaySettings {
     dns,
     records,
     floating,
+    domain,
 });
 record!(RecordSettings { ttl_seconds, private_addresses });
 record!(FloatingAddress { address, command });

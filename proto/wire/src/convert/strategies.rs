@@ -226,7 +226,7 @@ structs! {
     Decision { at, text }
     GatewaySettings {
         http_port, https_port, nodes, trusted_proxies, proxy_protocol, access_log, acme_directory, acme_email, acme_root,
-        acme_profile, dns, records, floating
+        acme_profile, dns, records, floating, domain
     }
     RecordSettings { ttl_seconds, private_addresses }
     FloatingAddress { address, command }

@@ -122,7 +122,7 @@ fn from_files(node: &Node, names: &Names<'_>, problems: &mut Problems) -> BTreeM
             continue;
         }
         let file = EnvFile { path: Path::new(&path), is_raw, named_at: item.location };
-        match file.read(names.scope.disk, names.variables, &mut variables, problems) {
+        match file.read_in((names.scope.options, names.scope.disk), names.variables, &mut variables, problems) {
             Ok(()) => {}
             Err(error) if !is_required && error.kind() == std::io::ErrorKind::NotFound => {
                 problems.references_at(item.location).lacks_file = true;

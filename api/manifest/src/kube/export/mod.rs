@@ -117,7 +117,8 @@ fn read_again(from: &Export<'_>, documents: &[Value]) -> Result<Wanted, String> 
     let texts: Vec<String> = documents.iter().map(|document| yaml_text::write(document, Dollar::Plain)).collect();
     let input = Input { name: "export".to_owned(), text: texts.join("---\n"), directory: "/".into() };
     let options = Options { stack: Some(from.stack.to_owned()), ..Options::default() };
-    let opened = reader::open(&[input], &options, &NoDisk).of_cluster().within(from.cluster.clone());
+    let inputs = [input];
+    let opened = reader::open(&inputs, &options, &NoDisk).of_cluster().within(from.cluster.clone());
     let stack = opened.read(&[]).map_err(|problems| problems.to_string())?;
     Ok(Wanted::from(&stack))
 }

@@ -6,9 +6,11 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use skep_manifest::Stack;
 use skep_plan::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
+use skep_proto::model::stack::storage::StorageKind;
+use skep_stack::inventory::Listed;
 
 use super::files::digests;
-use crate::client::{Client, Endpoint};
+use crate::client::{Client, Endpoint, encode};
 
 /// A read-only folder of a node with more than this stays there, with its services: it is a library, not configuration.
 const LARGE_BYTES: u64 = 64 << 20;
@@ -34,6 +36,29 @@ pub fn inspect(stack: &mut Stack, client: &Client, imports: &[String]) -> anyhow
         path.is_large = checkout.identity.is_some() && is_large(Path::new(&path.absolute));
     }
     imports.iter().try_for_each(|given| add_import(checkout, given).with_context(|| format!("--import {given}")))
+}
+
+/// An environment never mounts the project's folders on a node, and must not be sent what production has written there.
+pub async fn keep_apart(stack: &mut Stack, production: &str, client: &Client) -> anyhow::Result<()> {
+    let Some(checkout) = stack.checkout.as_mut().filter(|checkout| checkout.identity.is_some()) else { return Ok(()) };
+    checkout.identity = None;
+    let listed: Vec<Listed> = client.get(&format!("/skep/stacks/{}/storage", encode(production))).await?;
+    let written =
+        stack.parts.services.iter().flat_map(|service| service.spec.mounts()).filter(|mount| !mount.read_only);
+    let written = Vec::from_iter(written.filter_map(|mount| mount.host_path()));
+    for Listed { storage, .. } in &listed {
+        if let StorageKind::NodePath { path, .. } = &storage.kind
+            && checkout.paths.values().any(|own| own.absolute == *path && written.contains(&path.as_str()))
+        {
+            anyhow::bail!(
+                "production keeps its data in {} of this directory, so {} cannot start with that: apply it from \
+                 another checkout, or mount something else in its own Compose file",
+                storage.name,
+                stack.name
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Reads `PATH` or `PATH=NODE:/FOLDER`.

@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 use skep_docker_json::credentials::Credentials;
 use skep_proto::model::container::RegistryAuth;
 use skep_stack::release::ReleaseStatus;
-use skep_stack::{Answer, Exported, Progress, Request, Revision, StackContext};
+use skep_stack::settings::Values;
+use skep_stack::{Amendment, Answer, Exported, Progress, Request, Revision, StackContext};
 use tokio::time::Instant;
 
 use super::wait::{POLL, UNREACHABLE_TIMEOUT};
@@ -88,6 +89,18 @@ pub async fn context(client: &Client, stack: &str) -> anyhow::Result<StackContex
         Err(error) if is_unknown(&error) => Ok(StackContext::default()),
         answer => serde_json::from_slice(&answer?).context("the daemon's answer has an unexpected form"),
     }
+}
+
+/// A daemon of an earlier release returns none.
+pub async fn values(client: &Client, stack: &str) -> anyhow::Result<Values> {
+    match client.call(Method::GET, &path(stack, "variables"), None).await {
+        Err(error) if is_unknown(&error) => Ok(Values::default()),
+        answer => serde_json::from_slice(&answer?).context("the daemon's answer has an unexpected form"),
+    }
+}
+
+pub async fn amendment(client: &Client, stack: &str) -> anyhow::Result<Amendment> {
+    get(client, &path(stack, "amendment")).await
 }
 
 pub async fn release(client: &Client, stack: &str, number: u64) -> anyhow::Result<ReleaseStatus> {

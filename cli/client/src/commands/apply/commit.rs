@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use http::StatusCode;
 use skep_manifest::Stack;
+use skep_plan::Wanted;
 use skep_plan::checkout::PathKind;
 use skep_proto::digest::Digest;
 use skep_proto::model::follow::{ApplyFlags, Cause, Phase};
@@ -103,8 +104,8 @@ async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyho
 /// See [`Deployment::result`](skep_proto::model::follow::Deployment::result). `planned` has listed the mounted files.
 fn result(given: &Request, planned: &Request, images: &Images, pulled: &[String]) -> Digest {
     let mounted = BTreeMap::from_iter(planned.offers.paths.iter().map(|(path, offer)| (path, &offer.id)));
+    let mut wanted = Wanted { sources: None, ..given.wanted.clone() };
     // These two depend on flags, which are given once.
-    let mut wanted = given.wanted.clone();
     wanted.directives.pulls.clear();
     wanted.checkout = None;
     Digest::of(serde_json::json!([wanted, given.contents, mounted, images.inputs(), pulled]).to_string().as_bytes())

@@ -71,8 +71,8 @@ impl Edits {
 }
 
 /// There are no edits unless `key` names a service of the file.
-pub async fn prepare(client: &Client, key: &str) -> anyhow::Result<Edits> {
-    let stack = match project::of_directory() {
+pub async fn prepare(client: &Client, key: &str, environment: &project::EnvironmentFlag) -> anyhow::Result<Edits> {
+    let stack = match project::of_directory(environment) {
         Ok(stack) => stack,
         // The file is broken, and the name may be one of its services.
         Err(error) if InputFlags::default().gather().is_ok() && project::service(client, key).await?.is_none() => {
@@ -81,9 +81,9 @@ pub async fn prepare(client: &Client, key: &str) -> anyhow::Result<Edits> {
         Err(_) => return Ok(Edits::default()),
     };
     // Its name in the cluster means the same service.
-    let key = key.strip_prefix(&stack).and_then(|rest| rest.strip_prefix('_')).unwrap_or(key);
+    let key = project::key_in(&stack, key);
     let name = service_name(&stack, key);
-    let mut inputs = InputFlags::default();
+    let mut inputs = InputFlags::of_directory(environment.clone());
     (inputs.service, inputs.profile) = (vec![key.to_owned()], vec!["*".to_owned()]);
     // It may be the name or the id of another service.
     let lacks_it = |files: skep_manifest::Stack| files.parts.services.iter().all(|one| one.key != key);

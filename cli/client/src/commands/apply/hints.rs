@@ -10,14 +10,21 @@ use skep_proto::model::route::Tls;
 /// Addresses that are listed at the end of an apply.
 const MAX_ADDRESSES: usize = 8;
 
+/// Those of its routes that name a host.
+pub fn urls(spec: &ServiceSpec) -> impl Iterator<Item = String> {
+    spec.forwarded_routes().filter(|route| !route.host.is_empty()).map(|route| {
+        let scheme = if route.tls == Tls::None { "http" } else { "https" };
+        format!("{scheme}://{}{}", route.host, route.path)
+    })
+}
+
 /// Where visitors find the services of the files.
 pub fn addresses(wanted: &Wanted) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, spec) in &wanted.services {
-        for route in spec.forwarded_routes().filter(|route| !route.host.is_empty()) {
-            let scheme = if route.tls == Tls::None { "http" } else { "https" };
-            lines.push(format!("{name}: {scheme}://{}{}", route.host, route.path));
-        }
+        lines.extend(urls(spec).map(|url| format!("{name}: {url}")));
+        let for_all_hosts = spec.forwarded_routes().filter(|route| route.host.is_empty());
+        lines.extend(for_all_hosts.map(|route| format!("{name}: http://ADDRESS-OF-ANY-NODE{}", route.path)));
         for (port, published) in spec.ports().filter_map(|port| Some((port, port.published.filter(|n| *n > 0)?))) {
             lines.push(format!(
                 "{name}: port {published}{}",

@@ -11,7 +11,11 @@ use skep_manifest::compose::dotenv;
 use skep_manifest::compose::variables::EnvFile;
 use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
+use skep_plan::sources::{Environment, Sources};
 use skep_stack::sealed::{Vault, is_encrypted};
+use skep_stack::settings::Values;
+
+use crate::commands::project::EnvironmentFlag;
 
 mod compose_variables;
 
@@ -28,6 +32,8 @@ pub struct InputFlags {
     /// Name of the stack [default: COMPOSE_PROJECT_NAME, else name: in the file, else the name of its directory]
     #[arg(long)]
     stack: Option<String>,
+    #[command(flatten)]
+    pub environment: EnvironmentFlag,
     /// File of variables, instead of .env beside the first file; may be repeated
     #[arg(long)]
     env_file: Vec<PathBuf>,
@@ -109,6 +115,25 @@ impl InputFiles {
         let disk: &dyn Disk = if self.isolated { &Isolated } else { &self.disk };
         skep_manifest::open(&self.inputs, &self.options, disk)
     }
+
+    /// Adds what the cluster has for the stack. `last` are the files of its last release, whose `.env` a clone lacks.
+    pub fn complete(&mut self, Values { variables, domain }: Values, last: Option<&Sources>) {
+        (self.options.stored, self.options.domain) = (variables, domain);
+        let path = self.options.dotenv();
+        let is_missing =
+            self.options.env_files.is_none() && self.disk.vault.is_none() && path.symlink_metadata().is_err();
+        self.options.earlier_dotenv =
+            last.and_then(Sources::dotenv).filter(|text| is_missing && !text.is_empty()).cloned();
+        if self.options.earlier_dotenv.is_some() {
+            let name = Environment::dotenv(self.options.own_environment.as_ref());
+            eprintln!("note: there is no {name} here, so the one of the last release is used; an empty file drops it");
+        }
+    }
+
+    /// The name of production's stack, if the files are read for another environment.
+    pub fn production(&self, stack: &str) -> Option<String> {
+        Some(stack.strip_suffix(&self.options.own_environment.as_ref()?.name)?.strip_suffix('-')?.to_owned())
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -145,8 +170,30 @@ impl InputFlags {
         Self { file, stack: Some(stack), vault: Some(vault), ..Self::default() }
     }
 
-    /// The named files, or else those of the project in the current directory.
+    /// The project in the current directory.
+    pub fn of_directory(environment: EnvironmentFlag) -> Self {
+        Self { environment, ..Self::default() }
+    }
+
+    /// The files that all environments share, and then that of the chosen one.
     fn all(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let mut files = self.shared()?;
+        if let Some(own) = self.own_file(&files) {
+            files.retain(|file| !file.canonicalize().is_ok_and(|file| own.canonicalize().is_ok_and(|own| own == file)));
+            files.push(own);
+        }
+        Ok(files)
+    }
+
+    /// `compose.staging.yaml` beside the first file.
+    fn own_file(&self, files: &[PathBuf]) -> Option<PathBuf> {
+        let (name, first) = (self.environment.name()?, files.first()?);
+        let directory = if first.is_dir() { first } else { first.parent()? };
+        compose_file(directory, &format!(".{name}"))
+    }
+
+    /// The named files, or else those of the project in the current directory.
+    fn shared(&self) -> anyhow::Result<Vec<PathBuf>> {
         let given: Vec<PathBuf> = self.files.iter().chain(&self.file).cloned().collect();
         let mut environment = self.environment();
         match &given[..] {
@@ -205,14 +252,18 @@ impl InputFlags {
         }
         let first = inputs.first().context("there is no file to apply")?;
         let environment = self.environment();
+        let has_override = self.own_file(&self.shared()?).is_some();
         let options = Options {
             stack: self.stack.clone(),
             directory: first.directory.clone(),
             folders: directories,
             env_files: self.variable_files(&here, &first.directory, &environment),
-            environment,
+            // A repository's variables come as stored ones.
+            environment: if self.vault.is_some() { BTreeMap::new() } else { environment },
             profiles: self.profile.clone(),
             is_swarm: self.is_swarm,
+            own_environment: self.environment.name().map(|name| Environment { name: name.to_owned(), has_override }),
+            ..Options::default()
         };
         let disk = self.disk(&options.directory);
         Ok(InputFiles { inputs, options, isolated: self.isolated, disk })
@@ -224,7 +275,7 @@ impl InputFlags {
         for file in self.all()? {
             paths.extend(expand(&file)?);
         }
-        let beside = paths.last().and_then(|path| path.parent()).map(|folder| folder.join(".env"));
+        let beside = paths.last().and_then(|path| path.parent()).map(|folder| folder.join(self.environment.dotenv()));
         paths.extend(beside);
         Ok(paths)
     }
@@ -319,13 +370,14 @@ fn text(bytes: Vec<u8>) -> Result<String, String> {
 
 /// The Compose file of a directory and its override file (Compose Specification, "Compose file").
 fn compose_files(directory: &Path) -> Vec<PathBuf> {
-    let first = |stems: [&str; 2], rest: &str| {
-        let names = stems.iter().flat_map(|stem| ["yaml", "yml"].map(|end| format!("{stem}{rest}.{end}")));
-        names.map(|name| directory.join(name)).find(|path| path.is_file())
-    };
-    let stems = ["compose", "docker-compose"];
-    let Some(own) = first(stems, "") else { return Vec::new() };
-    std::iter::once(own).chain(first(stems, ".override")).collect()
+    let Some(own) = compose_file(directory, "") else { return Vec::new() };
+    std::iter::once(own).chain(compose_file(directory, ".override")).collect()
+}
+
+/// `rest` follows the stem of its name.
+pub fn compose_file(directory: &Path, rest: &str) -> Option<PathBuf> {
+    let names = ["compose", "docker-compose"].map(|stem| ["yaml", "yml"].map(|end| format!("{stem}{rest}.{end}")));
+    names.as_flattened().iter().map(|name| directory.join(name)).find(|path| path.is_file())
 }
 
 /// Expands a directory to its Compose file, or else to all its manifests, and a pattern to the matching files.

@@ -11,7 +11,7 @@ pub mod commit;
 pub mod export;
 mod files;
 pub mod for_run;
-mod hints;
+pub mod hints;
 mod inputs;
 mod interrupt;
 mod wait;
@@ -31,7 +31,7 @@ use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, S
 use crate::client::Client;
 use files::FileFlags;
 use inputs::reading_error;
-pub use inputs::{InputFlags, read_variables};
+pub use inputs::{InputFlags, compose_file, read_variables};
 use interrupt::Interrupt;
 use wait::{Show, Until};
 
@@ -135,6 +135,11 @@ impl ApplyOptions {
         }
     }
 
+    /// For a release that changes variables, and so removes nothing.
+    pub fn of_amendment(detach: bool) -> Self {
+        Self { timeout: DEFAULT_TIMEOUT.to_owned(), ..Self::of_deploy(false, false, detach, ResolveImage::Changed) }
+    }
+
     /// Sets `quiet`.
     #[must_use]
     pub fn quietly(self, quiet: bool) -> Self {
@@ -227,9 +232,16 @@ async fn read(
     how: How,
     applying: Option<&ApplyOptions>,
 ) -> anyhow::Result<(Stack, Option<Revision>)> {
-    let given = inputs.gather()?;
+    let mut given = inputs.gather()?;
+    let mut last = Ok(None);
+    if let Some(name) = Some(given.open()).filter(|opened| opened.is_named).map(|opened| opened.name) {
+        let found = tokio::try_join!(last_revision(client, &name, applying), cluster::values(client, &name));
+        last = found.map(|(last, values)| {
+            given.complete(values, last.as_ref().and_then(|last| last.wanted.sources.as_deref()));
+            last
+        });
+    }
     let opened = given.open();
-    let last = if opened.is_sound() { last_revision(client, &opened.name, applying).await } else { Ok(None) };
     // With `--prune`, objects that came from other files are removed, so they must not be referenced.
     let objects =
         last.iter().flatten().next().filter(|_| how.prune != Prune::Labelled).map(|last| &last.wanted.objects[..]);
@@ -245,6 +257,9 @@ async fn read(
         stack.select(&inputs.service).map_err(|why| anyhow::anyhow!("--service: {why}"))?;
     }
     checkout::inspect(&mut stack, client, &inputs.import)?;
+    if let Some(production) = given.production(&stack.name) {
+        checkout::keep_apart(&mut stack, &production, client).await?;
+    }
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
         stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);
     }

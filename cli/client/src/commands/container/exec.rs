@@ -1,5 +1,6 @@
 //! `skep exec`.
 
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -8,17 +9,22 @@ use clap::Args;
 use skep_docker_json::types::container::{ExecCreate, ExecCreated, ExecInspect, ExecStart, Words};
 
 use crate::client::{Client, encode, parse};
+use crate::commands::project::{self, LongEnvironmentFlag};
+use crate::commands::service::one_off::TaskChoice;
 use crate::commands::text_lines;
 use crate::terminal;
 use crate::terminal::session::{End, Session};
 
-/// Run another command in a running container
+/// Run a command in a service of the application, or in a container
 #[derive(Debug, Args)]
 pub struct ExecFlags {
     #[command(flatten)]
     process: ProcessFlags,
-    /// The container, and the command
-    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["CONTAINER", "COMMAND"])]
+    #[command(flatten)]
+    environment: LongEnvironmentFlag,
+    /// A container or a service of the Compose file here, and the command. A service gets your input and terminal
+    /// without -i and -t
+    #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["NAME", "COMMAND"])]
     container_and_command: Vec<String>,
 }
 
@@ -56,7 +62,14 @@ pub struct ProcessFlags {
 
 pub async fn run(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
     let [container, command @ ..] = flags.container_and_command.as_slice() else { bail!("a container is required") };
-    execute(flags.process, container, command, client).await
+    let Some(service) = project::service_for(client, container, &flags.environment.get()).await? else {
+        return execute(flags.process, container, command, client).await;
+    };
+    // As with `docker compose exec`.
+    let tty = flags.process.tty || (terminal::is_input_a_terminal() && std::io::stdout().is_terminal());
+    let container = TaskChoice::default().container(client, &service).await?;
+    let command = command.strip_prefix(&["--".to_owned()]).unwrap_or(command);
+    execute(ProcessFlags { interactive: true, tty, ..flags.process }, &container, command, client).await
 }
 
 /// The exit code is the command's.

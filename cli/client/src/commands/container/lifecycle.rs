@@ -5,7 +5,8 @@ use http::Method;
 
 use super::attach::ExitWaiter;
 use crate::client::{Client, encode, is_not_found};
-use crate::commands::each;
+use crate::commands::project::{self, EnvironmentFlag};
+use crate::commands::{application, each};
 
 /// Containers, by name or id.
 #[derive(Debug, Args)]
@@ -15,18 +16,34 @@ pub struct Names {
     containers: Vec<String>,
 }
 
-/// Flags of `stop` and `restart`.
 #[derive(Debug, Args)]
 pub struct StopFlags {
+    #[command(flatten)]
+    how: StopOptions,
+    /// The containers
+    #[arg(required = true)]
+    containers: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct RestartFlags {
+    #[command(flatten)]
+    how: StopOptions,
+    #[command(flatten)]
+    environment: EnvironmentFlag,
+    /// Containers, or services of the Compose file here, whose tasks are replaced as in a release [default: all its
+    /// services that run]
+    names: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+struct StopOptions {
     /// Signal to send
     #[arg(short, long)]
     signal: Option<String>,
     /// Seconds until the container is killed; -1 to wait forever
     #[arg(short = 't', long = "timeout", visible_alias = "time", allow_hyphen_values = true)]
     timeout: Option<i64>,
-    /// The containers
-    #[arg(required = true)]
-    containers: Vec<String>,
 }
 
 /// Send a signal to containers
@@ -78,8 +95,8 @@ pub async fn plain(names: Names, verb: &str, client: &Client) -> anyhow::Result<
 
 /// Runs `stop` or `restart`.
 pub async fn stop(flags: StopFlags, verb: &str, client: &Client) -> anyhow::Result<()> {
-    let signal = flags.signal.map(|s| format!("signal={}", encode(&s)));
-    let timeout = flags.timeout.map(|t| format!("t={t}"));
+    let signal = flags.how.signal.map(|s| format!("signal={}", encode(&s)));
+    let timeout = flags.how.timeout.map(|t| format!("t={t}"));
     let query: Vec<String> = signal.into_iter().chain(timeout).collect();
     each(&flags.containers, async |name| {
         let path = format!("/containers/{}/{verb}?{}", encode(name), query.join("&"));
@@ -88,6 +105,24 @@ pub async fn stop(flags: StopFlags, verb: &str, client: &Client) -> anyhow::Resu
         Ok(())
     })
     .await
+}
+
+pub async fn restart(flags: RestartFlags, client: &Client) -> anyhow::Result<()> {
+    let RestartFlags { how, environment, names } = flags;
+    let (mut services, mut containers) = (Vec::new(), Vec::new());
+    if names.is_empty() {
+        services = application::running_services(client, &project::of_directory(&environment)?).await?;
+    }
+    for name in names {
+        match project::service_for(client, &name, &environment).await? {
+            Some(service) => services.push(service),
+            None => containers.push(name),
+        }
+    }
+    let is_plain = how.signal.is_none() && how.timeout.is_none();
+    anyhow::ensure!(is_plain || services.is_empty(), "a service stops by its stop_signal and stop_grace_period");
+    stop(StopFlags { how, containers }, "restart", client).await?;
+    application::restart(client, &services).await
 }
 
 pub async fn kill(flags: KillFlags, client: &Client) -> anyhow::Result<()> {

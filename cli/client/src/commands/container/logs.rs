@@ -1,6 +1,6 @@
 //! `skep logs`, and the flags that it shares with `skep service logs`.
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
@@ -8,6 +8,10 @@ use jiff::Timestamp;
 use skep_proto::units::parse_typed_duration;
 
 use crate::client::{Client, encode, output, whole};
+use crate::commands::history::logs::StackLogsFlags;
+use crate::commands::project::{self, EnvironmentFlag, StackName};
+use crate::commands::service::logs::LogsFlags;
+use crate::commands::{history, service};
 
 /// Flags that choose the lines of a log.
 #[derive(Debug, Args)]
@@ -29,7 +33,7 @@ pub struct LogFlags {
     pub timestamps: bool,
 }
 
-/// Print a container's log
+/// Print the logs of the application, of one of its services, or of a container
 #[derive(Debug, Args)]
 pub struct LogsCommand {
     #[command(flatten)]
@@ -37,8 +41,11 @@ pub struct LogsCommand {
     /// Only lines before a time, or before a relative time like 42m
     #[arg(long, default_value = "")]
     until: String,
-    /// The container
-    container: String,
+    #[command(flatten)]
+    environment: EnvironmentFlag,
+    /// A container, or a service of the Compose file here [default: all its services]
+    #[arg(value_name = "NAME")]
+    container: Option<String>,
 }
 
 impl LogFlags {
@@ -61,8 +68,17 @@ impl LogFlags {
 }
 
 pub async fn run(command: LogsCommand, client: &Client) -> anyhow::Result<()> {
-    let query = command.flags.query(&command.until, command.flags.details)?;
-    let path = format!("/containers/{}/logs?{query}", encode(&command.container));
+    let LogsCommand { flags, until, environment, container } = command;
+    let Some(container) = container else {
+        ensure!(!flags.details, "--details needs the name of a container or a service");
+        return history::logs::run(StackLogsFlags::new(StackName::of_directory(environment), flags, until), client)
+            .await;
+    };
+    if let Some(service) = project::service_for(client, &container, &environment).await? {
+        return service::logs::run(LogsFlags::new(service, flags, until), client).await;
+    }
+    let query = flags.query(&until, flags.details)?;
+    let path = format!("/containers/{}/logs?{query}", encode(&container));
     output::print(client.open(Method::GET, &path, &[], whole(Bytes::new())).await?).await
 }
 

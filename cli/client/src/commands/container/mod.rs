@@ -48,7 +48,6 @@ enum Action {
     /// Show containers in full, as JSON
     Inspect(inspect::KindFlags),
     /// Remove all stopped containers
-    /// Remove all stopped containers
     Prune(PruneFlags),
 }
 
@@ -61,14 +60,14 @@ pub enum Verb {
     /// Create a container
     #[command(disable_help_flag = true)]
     Create(Box<flags::ContainerFlags>),
-    /// Run another command in a running container
+    /// Run a command in a service of the application, or in a container
     Exec(exec::ExecFlags),
     /// Start containers
     Start(attach::StartFlags),
     /// Stop containers
     Stop(lifecycle::StopFlags),
-    /// Restart containers
-    Restart(lifecycle::StopFlags),
+    /// Restart the application, some of its services, or containers
+    Restart(lifecycle::RestartFlags),
     /// Send a signal to containers
     Kill(lifecycle::KillFlags),
     /// Remove containers
@@ -82,7 +81,7 @@ pub enum Verb {
     Wait(lifecycle::Names),
     /// Connect to a container's input and output
     Attach(attach::AttachFlags),
-    /// Print a container's log
+    /// Print the logs of the application, of one of its services, or of a container
     Logs(logs::LogsCommand),
     /// List a container's processes; without a container, show the cluster
     Top(show::TopFlags),
@@ -145,7 +144,7 @@ pub async fn run_verb(verb: Verb, client: &Client) -> anyhow::Result<ExitCode> {
         Verb::Start(flags) => return attach::start(flags, client).await,
         Verb::Attach(flags) => return attach::run(flags, client).await,
         Verb::Stop(flags) => lifecycle::stop(flags, "stop", client).await?,
-        Verb::Restart(flags) => lifecycle::stop(flags, "restart", client).await?,
+        Verb::Restart(flags) => lifecycle::restart(flags, client).await?,
         Verb::Kill(flags) => lifecycle::kill(flags, client).await?,
         Verb::Rm(flags) => lifecycle::rm(flags, client).await?,
         Verb::Pause(names) => lifecycle::plain(names, "pause", client).await?,

@@ -1,7 +1,7 @@
 //! `skep stack follow`, and the commands for a stack that follows a repository.
 
 mod retry;
-mod settings;
+pub mod settings;
 mod show;
 
 use std::io::Read;
@@ -33,7 +33,7 @@ pub enum FollowAction {
         #[command(flatten)]
         flags: Box<DeployFlags>,
     },
-    /// List the names of the variables that a stack stores for its repository, or change them
+    /// List the names of the variables that a stack stores, or change them without a release
     Variables(settings::VariableFlags),
     /// List what the repository of a stack may do beyond the stack, or change it
     Rights(settings::RightFlags),

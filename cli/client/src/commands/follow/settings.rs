@@ -45,13 +45,7 @@ pub struct RightFlags {
 pub async fn variables(flags: VariableFlags, client: &Client) -> anyhow::Result<()> {
     let (variables, unset) = (of_files(&flags.env_file)?, flags.unset.into_iter().collect());
     let mut change = SettingsChange { variables, unset, ..SettingsChange::default() };
-    for given in &flags.set {
-        let (name, value) = match given.split_once('=') {
-            Some((name, value)) => (name, value.to_owned()),
-            None => (given.as_str(), std::env::var(given).with_context(|| format!("--set {given}"))?),
-        };
-        change.set.insert(name.to_owned(), Confidential(value));
-    }
+    change.set = of_arguments(&flags.set)?;
     changed(&flags.stack, &change, client).await?.variables.iter().for_each(|name| println!("{name}"));
     Ok(())
 }
@@ -62,6 +56,19 @@ pub async fn rights(flags: RightFlags, client: &Client) -> anyhow::Result<()> {
         changed(&flags.stack, &SettingsChange { allow, revoke, ..SettingsChange::default() }, client).await?;
     settings.rights.iter().for_each(|right| println!("{}", printable(&right.to_string())));
     Ok(())
+}
+
+/// Each is `NAME=VALUE`, or the name of a variable of the client.
+pub fn of_arguments(arguments: &[String]) -> anyhow::Result<Variables> {
+    let read = |given: &String| {
+        let of_shell = || std::env::var(given).with_context(|| format!("{given}: write NAME=VALUE"));
+        let (name, value) = match given.split_once('=') {
+            Some((name, value)) => (name, value.to_owned()),
+            None => (given.as_str(), of_shell()?),
+        };
+        Ok((name.to_owned(), Confidential(value)))
+    };
+    arguments.iter().map(read).collect()
 }
 
 /// `None` without files.
@@ -78,7 +85,8 @@ async fn changed(stack: &str, wanted: &SettingsChange, client: &Client) -> anyho
     change(stack, wanted, client).await?;
     if !wanted.is_empty() {
         eprintln!(
-            "note: for a followed repository, this takes effect with the next commit, or with `skep stack retry {stack}`"
+            "note: this takes effect with the next apply or commit, or for a followed repository with `skep stack retry \
+             {stack}`. `skep env set` releases a variable at once"
         );
     }
     Ok(serde_json::from_slice(&client.call(Method::GET, &path(stack), None).await.map_err(explained)?)?)

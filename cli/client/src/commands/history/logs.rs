@@ -12,6 +12,7 @@ use skep_proto::text::is_unprintable;
 
 use super::{EARLIER_DAEMON, Gaps, Subject, TimeFlags, label, status_of};
 use crate::client::{Client, encode, for_each_line, whole};
+use crate::commands::container::LogFlags;
 use crate::commands::project::StackName;
 use crate::output::broken_pipe;
 
@@ -37,6 +38,13 @@ pub struct StackLogsFlags {
     raw: bool,
     #[command(flatten)]
     stack: StackName,
+}
+
+impl StackLogsFlags {
+    pub fn new(stack: StackName, lines: LogFlags, until: String) -> Self {
+        let LogFlags { follow, since, tail, timestamps, .. } = lines;
+        Self { times: TimeFlags { since, until }, grep: None, follow, tail, timestamps, raw: false, stack }
+    }
 }
 
 pub struct Search {

@@ -1,6 +1,7 @@
 //! `skep node`.
 
 mod drain;
+mod retire;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
@@ -112,6 +113,11 @@ enum Action {
         #[arg(required = true)]
         nodes: Vec<String>,
     },
+    /// Take a server out of the cluster for good: move its tasks and volumes, demote it, and remove it
+    Retire {
+        /// The node
+        node: String,
+    },
     /// Remove nodes from the cluster
     #[command(alias = "remove")]
     Rm {
@@ -171,6 +177,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             }
             println!("{node}");
         }
+        Action::Retire { node } => retire::run(client, &node).await?,
         Action::Activate { node } => {
             let found = get(client, &node).await?;
             put(client, &found, &NodeSpec { availability: "active".into(), ..found.spec.clone() }).await?;
@@ -189,8 +196,8 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
                 let removed = client.call(Method::DELETE, &format!("/nodes/{node}?force={force}"), None).await;
                 if removed.as_ref().is_err_and(|error| error.to_string().contains("is not down")) {
                     advise(&format!(
-                        "first move its tasks and volumes with `skep node drain --wait {node}`, then run `skep swarm \
-                         leave` on it. With --force, data that only this node has is lost."
+                        "`skep node retire {node}` moves its tasks and volumes, and then removes it. With --force, data \
+                         that only this node has is lost."
                     ));
                 }
                 removed?;

@@ -57,6 +57,12 @@ pub struct LogsFlags {
     pub(super) service: String,
 }
 
+impl LogsFlags {
+    pub fn new(service: String, lines: LogFlags, until: String) -> Self {
+        Self { lines, until, grep: None, no_resolve: false, no_task_ids: false, no_trunc: false, raw: false, service }
+    }
+}
+
 /// What the argument names.
 struct Target {
     subject: Subject,

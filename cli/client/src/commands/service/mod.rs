@@ -3,7 +3,7 @@
 mod flags;
 pub mod health;
 mod lists;
-mod logs;
+pub mod logs;
 pub mod mount;
 pub mod one_off;
 pub mod outcome;
@@ -49,6 +49,8 @@ const POLL: Duration = Duration::from_millis(200);
 /// Create, change and inspect services
 #[derive(Debug, Args)]
 pub struct ServiceCommand {
+    #[command(flatten)]
+    environment: super::project::LongEnvironmentFlag,
     #[command(subcommand)]
     action: Action,
 }
@@ -174,14 +176,17 @@ impl Action {
 
 #[boxed(?Send)]
 pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
-    let mut action = command.action;
+    let (mut action, environment) = (command.action, command.environment.get());
+    let takes_whole_names = matches!(action, Action::Create(_) | Action::Ls { .. } | Action::Rm { .. });
+    anyhow::ensure!(environment.name().is_none() || !takes_whole_names, "this command takes no --environment");
     let edits = match &action {
         Action::Run(flags) if !flags.deployed => {
-            super::apply::for_run::prepare(client, flags.service_and_command.first().map_or("", String::as_str)).await?
+            let key = flags.service_and_command.first().map_or("", String::as_str);
+            super::apply::for_run::prepare(client, key, &environment).await?
         }
         _ => Default::default(),
     };
-    super::project::qualify_services(client, action.services()).await;
+    super::project::qualify_services(client, action.services(), &environment).await?;
     match action {
         Action::Exec(flags) => return one_off::exec(flags, client).await,
         Action::Run(flags) => return one_off::run(flags, edits, client).await,
@@ -277,6 +282,13 @@ async fn update(client: &Client, flags: &UpdateFlags) -> anyhow::Result<()> {
     flags.registry.post(client, &path, &spec, flags.has_image()).await?;
     println!("{}", flags.service());
     flags.wait.until_converged(client, &id).await
+}
+
+/// Replaces the tasks of a service as `service update --force` does, and does not wait.
+pub async fn replace_tasks(client: &Client, service: &str) -> anyhow::Result<()> {
+    let (Service { mut spec, .. }, path) = get_for_update(client, service).await?;
+    spec.task_template.force_update += 1;
+    client.post(&path, &spec).await.map(drop)
 }
 
 async fn roll_back(client: &Client, service: &str, wait: &WaitFlags) -> anyhow::Result<()> {
@@ -377,7 +389,7 @@ fn mode_of(service: &Service) -> &'static str {
 }
 
 /// Running and desired tasks; for a job also the completed ones.
-fn replicas_of(service: &Service) -> String {
+pub fn replicas_of(service: &Service) -> String {
     let counts = service.service_status.as_ref().map(|s| (s.running_tasks, s.desired_tasks, s.completed_tasks));
     let (running, desired, completed) = counts.unwrap_or_default();
     let mode = &service.spec.mode;

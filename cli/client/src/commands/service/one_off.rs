@@ -32,7 +32,7 @@ const NAME: usize = 50;
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Flags that choose a task of a service
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct TaskChoice {
     /// The slot of the task [default: the lowest]
     #[arg(long)]

@@ -26,7 +26,8 @@ impl InputFlags {
             let found = compose_files(here);
             ensure!(
                 !found.is_empty(),
-                "there is no compose.yaml in this directory: name a file, as in `skep apply -f FILE`"
+                "there is no compose.yaml in this directory: name a file, as in `skep apply -f FILE`, or write one with \
+                 `skep init`"
             );
             return Ok(found);
         };
@@ -44,6 +45,10 @@ impl InputFlags {
             return Some(self.env_file.iter().map(|file| here.join(file)).collect());
         }
         if self.is_swarm {
+            return None;
+        }
+        // Those of the shell are production's.
+        if self.environment.name().is_some() {
             return None;
         }
         if let Some(listed) = value(environment, "COMPOSE_ENV_FILES") {

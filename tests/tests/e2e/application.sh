@@ -1,0 +1,80 @@
+# shellcheck shell=bash
+# shellcheck disable=SC2016 # the containers and the Compose files expand them
+# Run by application.rs, in an empty folder that the nodes m1 and w1 see too.
+# shellcheck source-path=SCRIPTDIR
+. "$(dirname "$0")/session.sh"
+
+lacks() { "${@:2}" >../said 2>&1 && ! grep -qe "$1" ../said || { cat ../said; false; }; }
+
+mkdir -p shop colleague/shop
+cd shop || exit
+printf 'FROM busybox:test\nEXPOSE 8000\nSTOPSIGNAL KILL\nCMD echo started $GREETING >&2; test "$GREETING" != bad && exec httpd -f -p 8000\n' >Dockerfile
+refused 'skep init' skep apply
+says rollback skep commands
+skep gateway update --domain apps.test
+skep init
+refused already skep init
+says https://shop.apps.test skep apply
+says '^https://shop.apps.test$' skep open
+
+cat >>compose.yaml <<'END'
+  db:
+    image: busybox:test
+    command: sleep 1d
+    stop_signal: SIGKILL
+    restart: always
+    ports: [15432:5432]
+    environment: {PASSWORD: '${PASSWORD:?}'}
+    secrets: [key]
+    volumes: [data:/data]
+volumes: {data: {name: shop-data}}
+secrets: {key: {environment: KEY}}
+END
+printf 'PASSWORD=first\nKEY=old-key\n' >.env
+skep apply --wait=ready
+echo order | skep exec db sh -c 'cat >/data/orders'
+
+# Without a checkout, and with the built image.
+cd ../colleague || exit
+says 'no release yet' skep env set --stack other GREETING=hello
+says 'variable GREETING' skep env set --stack shop GREETING=hello KEY=new-key
+cd shop || exit
+cp ../../shop/{compose.yaml,Dockerfile} .
+says GREETING=hello skep exec web env
+says new-key skep exec db cat /run/secrets/key
+says 'started hello' skep logs web
+says 'started hello' skep logs
+refused 'is stored, but' skep env set GREETING=bad
+says GREETING=hello skep exec web env
+skep env unset GREETING -d
+soon lacks GREETING skep exec web env
+
+says 'last release is used' skep apply --wait=ready
+says PASSWORD=first skep exec db env
+says 'keeps its value' skep env generate PASSWORD
+says '^first$' skep env get PASSWORD
+lacks first skep env
+cd ../../shop || exit
+says 'stored value of KEY wins' skep apply --dry-run
+
+refused PASSWORD skep apply -e staging
+skep env generate -e staging PASSWORD
+echo KEY=own-key >staging.env
+skep env import -e staging staging.env
+says 'published port 15432' skep apply -e staging --wait=ready
+says https://shop-staging.apps.test skep status -e staging
+lacks first skep exec --environment staging db env
+lacks orders skep service --environment staging exec db ls /data
+password=$(skep env get -e staging PASSWORD)
+skep down -e staging
+says "$password" skep env get -e staging PASSWORD
+refused 'add --yes' skep down -e staging --volumes
+says 'Deleted data' skep down -e staging --volumes --yes
+refused 'no variable' skep env get -e staging PASSWORD
+
+skep restart db
+says 'variable' skep rollback 2 --dry-run
+refused 'another manager' skep node retire m1
+says 'has left' skep node retire w1
+soon says order skep exec db cat /data/orders
+exit $status
