@@ -106,6 +106,9 @@ pub fn decide(
     let variables = skep_plan::variables::losses(wanted, &observed).into_iter();
     plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
     crate::writers::check(&mut plan, request, state);
+    if !request.how.force {
+        plan.refusals.extend(crate::environments::refusals(wanted, &history, state)?);
+    }
     remarks.change.storage = Some(crate::inventory::after(wanted, state)?);
     remarks.change.protection.clone_from(&wanted.directives.protection);
     plan.notes.extend(crate::protection::note(wanted, &remarks.change, state)?);

@@ -12,6 +12,7 @@ mod consent;
 mod credentials;
 mod decide;
 mod earlier;
+mod environments;
 pub mod files;
 mod first_start;
 pub mod follow;

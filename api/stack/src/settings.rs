@@ -153,6 +153,10 @@ impl SettingsChange {
         if !stack.variables.keys().all(is_name) {
             return Err("the name of a variable has letters, digits, and _ . -".to_owned());
         }
+        let mut given = self.variables.iter().flatten().chain(&self.set);
+        if let Some((name, _)) = given.find(|(_, value)| value.0.contains('\0')) {
+            return Err(format!("the value of {name} has a zero byte, which no variable can hold: use a secret"));
+        }
         match stack.variables.iter().map(|(name, value)| name.len() + value.0.len()).sum() {
             0..=MAX_BYTES => Ok(stack),
             bytes => Err(format!("the variables have {bytes} bytes, the limit is {MAX_BYTES}: use a secret")),
@@ -174,6 +178,13 @@ mod tests {
         let removed = Stack { rights: Rights::new(), ..revoke.apply(saved.clone()).unwrap() };
         assert_eq!(removed.restored_from(&saved).rights, rights("port:80"));
         assert_eq!(Stack::new("shop").restored_from(&saved).rights, saved.rights, "on a new cluster");
+    }
+
+    #[test]
+    fn a_value_with_a_zero_byte_is_not_stored() {
+        let set = [("KEY".to_owned(), Confidential("a\0b".into()))].into();
+        let refused = SettingsChange { set, ..SettingsChange::default() }.apply(Stack::new("shop"));
+        assert!(refused.unwrap_err().contains("KEY"));
     }
 
     #[test]

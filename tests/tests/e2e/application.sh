@@ -58,6 +58,19 @@ cd ../../shop || exit
 says 'stored value of KEY wins' skep apply --dry-run
 
 refused PASSWORD skep apply -e staging
+sed 's/name: shop-data/name: "${DATA}"/' compose.yaml >by-variable.yaml
+{ cat .env; echo DATA=shop-data; } >.env.copy
+sed 's/x-route: .*/x-route: ${DATA}.test/' compose.yaml >other-host.yaml
+refused 'no longer serve' skep apply -f other-host.yaml --env-file .env.copy --dry-run
+refused 'data of another stack' skep apply -e copy -f by-variable.yaml --stack shop
+
+echo 'services: {idle: {image: busybox:test, deploy: {replicas: 0}, volumes: [data:/d]}}
+volumes: {data: {name: shop-data}}' >other.yaml
+skep apply -q -f other.yaml --stack shop-other
+refused 'is no environment' skep apply -e other -f other.yaml --stack shop
+refused 'is no environment' skep down -e other
+says 'another stack has it too' skep down shop-other --volumes --yes
+
 skep env generate -e staging PASSWORD
 echo KEY=own-key >staging.env
 skep env import -e staging staging.env

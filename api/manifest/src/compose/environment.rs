@@ -35,7 +35,7 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
             let is_shared =
                 |key: &str| own.get(key).zip(shared.get(key)).is_some_and(|(own, other)| is_equal(own, other));
             let fixed: &[&str] = match &*section.key {
-                "services" => return Some(own_env_files(own, shared, environment)),
+                "services" => return Some(own_mounted_dotenv(&own_env_files(own, shared, environment), environment)),
                 "volumes" => &["name", "external", "driver", "driver_opts"],
                 "networks" => &["name", "external"],
                 "secrets" | "configs" if own.get("external").is_none() => &["name"],
@@ -87,6 +87,20 @@ fn own_env_files(service: &Rc<Node>, shared: &Node, environment: &Environment) -
     })
 }
 
+/// A program may read `.env` itself.
+fn own_mounted_dotenv(service: &Rc<Node>, environment: &Environment) -> Rc<Node> {
+    let own = |node: &Rc<Node>| {
+        let text = node.as_text()?;
+        let (source, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
+        let text = source.ends_with("/.env").then(|| environment.file(source) + rest)?;
+        Some(Rc::new(Node::new(node.location, Value::Scalar { text, quoted: true }, node.tag)))
+    };
+    let mount = |item: &Rc<Node>| {
+        own(item).unwrap_or_else(|| fields(item, |field| if field.key == "source" { own(&field.value) } else { None }))
+    };
+    fields(service, |field| (field.key == "volumes").then(|| items(&field.value, mount)))
+}
+
 fn own_file(path: &Rc<Node>, environment: &Environment) -> Rc<Node> {
     let Some(text) = path.as_text().map(|text| environment.file(text)) else { return path.clone() };
     Rc::new(Node::new(path.location, Value::Scalar { text, quoted: true }, path.tag))
@@ -110,6 +124,8 @@ pub fn separate(
     let plain = addresses::host(scope.stack, &scope.options.domain);
     let is_taken = services.iter().flat_map(|service| service.spec.routes()).any(|route| route.host == plain);
     let hosts = own_hosts(production, environment, scope, is_taken);
+    let mounts = production.iter().flat_map(|service| service.spec.mounts());
+    let written = Vec::from_iter(mounts.filter(|mount| !mount.read_only).filter_map(Mount::host_path).map(Path::new));
     for StackService { key, location, spec, .. } in services {
         replace_hosts(&mut spec.annotations.labels, &hosts);
         let Some(shared) = production.iter().find(|other| other.key == *key).map(|other| &other.spec) else { continue };
@@ -129,7 +145,11 @@ pub fn separate(
             replace_hosts(&mut container.labels, &hosts);
             has_had_labels |= drop_labels(&mut container.labels, &other.labels);
             for mount in container.mounts.iter_mut().filter(|mount| other.mounts.contains(mount)) {
-                left_out.extend(replace_path(mount, scope).map(|path| format!("the path {path} (it gets a volume)")));
+                let replaced = replace_path(mount, &written, scope);
+                left_out.extend(replaced.map(|path| format!("the path {path} (it gets a volume)")));
+                if mount.host_path().is_some_and(|path| scope.options.directory.starts_with(path)) {
+                    problems.warn(*location, format!("in {name}, {key} mounts the project, with production's .env"));
+                }
             }
         }
         left_out.extend(has_had_labels.then(|| "the container's name or its labels for a proxy".to_owned()));
@@ -210,9 +230,11 @@ fn drop_labels(labels: &mut Labels, shared: &Labels) -> bool {
 }
 
 /// Returns the path that the mount has had. A path inside the project becomes storage of the stack anyway.
-fn replace_path(mount: &mut Mount, scope: &Scope<'_>) -> Option<String> {
+/// One that production writes to has its data, also where it is mounted read-only.
+fn replace_path(mount: &mut Mount, written: &[&Path], scope: &Scope<'_>) -> Option<String> {
     let path = mount.host_path()?.to_owned();
-    if mount.read_only || is_system_path(&path, false) || Path::new(&path).starts_with(&scope.options.directory) {
+    let is_data = written.iter().any(|data| Path::new(&path).starts_with(data));
+    if !is_data || is_system_path(&path, false) || Path::new(&path).starts_with(&scope.options.directory) {
         return None;
     }
     let labels = [(STACK_LABEL.to_owned(), scope.stack.to_owned())].into();

@@ -63,6 +63,28 @@ fn an_environment_has_nothing_of_production() {
 }
 
 #[test]
+fn no_mount_shows_production_s_values_or_data() {
+    let file = "services:
+      writer: {image: x, volumes: [/srv/both:/both, ./.env:/app/.env:ro]}
+      reader: {image: x, volumes: [/srv/both:/both:ro, /srv/fonts:/fonts:ro]}";
+    let disk = FakeDisk::with(&[(".env", "A=1"), (".env.staging", "A=2")]);
+    let stack = fake::read(&[("compose.yml", file)], &options(Some("staging"), false), &disk).unwrap();
+    let sources = Vec::from_iter(stack.parts.services.iter().flat_map(|one| one.spec.mounts()).map(|one| &*one.source));
+    assert!(sources[0].starts_with("demo-staging_"), "{sources:?}");
+    assert_eq!(sources[1..], ["/project/.env.staging", sources[0], "/srv/fonts"]);
+}
+
+#[test]
+fn a_stored_variable_does_not_rename_the_stack() {
+    let read = |stored: &[(&str, &str)]| {
+        let stored = stored.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        let options = Options { stack: None, stored, ..fake::options() };
+        fake::read(&[("compose.yml", "services: {web: {image: x}}")], &options, &FakeDisk::default()).unwrap().name
+    };
+    assert_eq!(read(&[("COMPOSE_PROJECT_NAME", "other")]), read(&[]));
+}
+
+#[test]
 fn a_missing_file_of_values_is_named() {
     let problems = staging(&[], None).unwrap_err().to_string();
     assert!(problems.contains("/project/.env.staging") && problems.contains("/project/key.staging"), "{problems}");

@@ -30,19 +30,23 @@ pub fn load(documents: Vec<Document>, options: &Options, disk: &dyn Disk, proble
         true => options.environment.clone(),
         false => Loader::new(options, disk, problems).project_variables(),
     };
+    // The name has selected the stored variables, so they cannot change it. Nor can those of an environment.
+    let of_production = || {
+        let env_files = if options.own_environment.is_some() { None } else { options.env_files.clone() };
+        let options = Options { own_environment: None, env_files, stored: Variables::new(), ..options.clone() };
+        Loader::new(&options, disk, &mut Problems::new()).project_variables()
+    };
     let Some(environment) = &options.own_environment else {
-        let (name, name_location) = name(&documents, options, &variables, problems);
+        let naming = if options.stored.is_empty() { variables.clone() } else { of_production() };
+        let (name, name_location) = name(&documents, options, &naming, problems);
         return Project { name_location, ..Loader::new(options, disk, problems).project(name, &documents, variables) };
     };
-    // Of production's variables, only those that name the project count.
-    let of_production = Options { own_environment: None, env_files: None, stored: Variables::new(), ..options.clone() };
-    let naming = Loader::new(&of_production, disk, &mut Problems::new()).project_variables();
     let own = documents
         .last()
         .map(|last| last.node.location.file)
         .filter(|file| environment.has_override && documents.iter().any(|other| other.node.location.file != *file));
     let shared = &documents[..documents.iter().take_while(|one| Some(one.node.location.file) != own).count()];
-    let (project, name_location) = name(shared, options, &naming, &mut Problems::new());
+    let (project, name_location) = name(shared, options, &of_production(), &mut Problems::new());
     let mut paths = options.environment.clone();
     paths.retain(|name, _| ["HOME", "PWD"].contains(&name.as_str()));
     paths.insert("COMPOSE_PROFILES".to_owned(), "*".to_owned());

@@ -10,7 +10,7 @@ use skep_proto::model::{Dialect, FileKind, NetworkSpec, ServiceSpec};
 use super::checkout::Checkout;
 use super::directives::Directives;
 use super::object::Object;
-use super::sources::Sources;
+use super::sources::{Environment, Sources};
 
 /// Clients send it and revisions store it, with specs in Docker's JSON, so fields may only be added.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -84,6 +84,11 @@ pub fn references(spec: &ServiceSpec) -> impl Iterator<Item = (FileKind, String)
 }
 
 impl Wanted {
+    /// `None` for production.
+    pub fn environment(&self) -> Option<&Environment> {
+        self.sources.as_ref()?.environment.as_ref()
+    }
+
     /// Whether it brings back specs that the stack has had before.
     pub fn returns(&self) -> bool {
         self.is_rollback && !self.is_amendment

@@ -12,6 +12,7 @@ use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, documents};
 use skep_plan::Wanted;
+use skep_proto::model::document::Kind;
 use skep_proto::model::stack::storage::{Origin, StackStorage, Storage, StorageKind};
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::survey::StorageOrder;
@@ -32,6 +33,17 @@ pub struct Listed {
     pub nodes: Vec<String>,
     /// Those of the stack that mount it now.
     pub services: Vec<String>,
+    /// Another stack has it too, or has had it until its removal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shared: bool,
+}
+
+/// The storage of all other stacks, also of removed ones.
+pub(crate) fn of_others(state: &dyn ClusterState, stack: &str) -> Vec<Storage> {
+    let documents = state.documents(&Kind::Stack.prefix());
+    // A document that cannot be read is a finding, and must not block other stacks.
+    let stacks = documents.iter().filter_map(|document| document.read::<Stack>().ok());
+    stacks.filter(|other| other.name != stack).flat_map(|other| other.storage.entries).collect()
 }
 
 /// What is stored, and what the services have now. So a stack of an earlier release needs no conversion.
@@ -72,6 +84,7 @@ pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackE
         }
     }
     let (records, hostname) = (state.volumes(), |node: NodeId| Some(state.node(node)?.description.hostname.clone()));
+    let others = of_others(state, stack);
     let show = |storage: Storage| {
         let owners = records.iter().filter(|record| storage.is_in(record.name()));
         let mut nodes = BTreeSet::from_iter(owners.map(|record| record.owner_name.clone()));
@@ -81,7 +94,8 @@ pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackE
             nodes.extend(copies(state, &storage).into_keys().filter_map(hostname));
         }
         let services = users.remove(storage.key()).into_iter().flatten().collect();
-        Listed { storage, nodes: nodes.into_iter().collect(), services }
+        let is_shared = others.iter().any(|other| other.has_data_of(&storage));
+        Listed { storage, nodes: nodes.into_iter().collect(), services, is_shared }
     };
     Ok(known(state, stack)?.entries.into_iter().map(show).collect())
 }

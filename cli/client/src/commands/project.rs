@@ -71,6 +71,10 @@ impl LongEnvironmentFlag {
 }
 
 impl StackFlag {
+    pub async fn for_change(self, client: &Client) -> anyhow::Result<String> {
+        StackName { stack: self.stack, environment: self.environment }.for_change(client).await
+    }
+
     pub fn get(self) -> anyhow::Result<String> {
         StackName { stack: self.stack, environment: self.environment }.get()
     }
@@ -87,6 +91,15 @@ impl StackName {
             (Some(stack), None) => Ok(stack),
             (None, _) => of_directory(&self.environment),
         }
+    }
+
+    /// An ordinary stack may have the name that an environment would get.
+    pub async fn for_change(self, client: &Client) -> anyhow::Result<String> {
+        let (is_environment, stack) = (self.environment.name().is_some(), self.get()?);
+        if is_environment && let Some(last) = super::apply::cluster::last_revision(client, &stack).await? {
+            ensure!(last.wanted.environment().is_some(), "the stack {stack} is no environment: name it, without -e");
+        }
+        Ok(stack)
     }
 
     /// A single number is a revision of the directory's stack, unless a stack has it as its name.

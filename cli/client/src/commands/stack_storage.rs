@@ -50,7 +50,7 @@ pub async fn run(action: StorageAction, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn row(Listed { storage: Storage { name, kind, origin, .. }, nodes, services }: Listed) -> [String; 6] {
+fn row(Listed { storage: Storage { name, kind, origin, .. }, nodes, services, .. }: Listed) -> [String; 6] {
     let (kind, source) = match kind {
         StorageKind::Volume(volume) => ("volume", volume),
         StorageKind::Folder(volume) => ("folder", volume),

@@ -181,6 +181,14 @@ impl Storage {
         self.volume().is_some_and(|own| is_name_of(own, volume))
     }
 
+    /// Whether both are the same volume, or the same path of nodes.
+    pub fn has_data_of(&self, other: &Self) -> bool {
+        match (&self.kind, &other.kind) {
+            (StorageKind::NodePath { path, .. }, StorageKind::NodePath { path: its, .. }) => path == its,
+            _ => self.volume().is_some() && self.volume() == other.volume(),
+        }
+    }
+
     /// Its name for one of its volumes. Each member of a StatefulSet has a claim with a name of its own.
     pub fn name_of<'a>(&'a self, volume: &'a str) -> &'a str {
         let of_members = self.volume().filter(|own| own.contains(ORDINAL));

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::Args;
 use http::Method;
-use skep_proto::model::stack::storage::{Origin, StorageKind};
-use skep_proto::text::{listed, printable};
+use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
+use skep_proto::text::printable;
 use skep_stack::inventory::Listed;
 use tokio::time::{Instant, sleep};
 
@@ -33,18 +33,25 @@ pub struct DownFlags {
 }
 
 pub async fn run(flags: DownFlags, client: &Client) -> anyhow::Result<()> {
-    let name = flags.stack.get()?;
+    let name = flags.stack.for_change(client).await?;
     let route = format!("/skep/stacks/{}/storage", encode(&name));
-    let storage = Vec::from_iter(client.get::<Vec<Listed>>(&route).await?.into_iter().map(|one| one.storage));
-    let own = storage.iter().filter(|one| {
+    let is_own = |one: &Storage| {
         one.origin != Origin::External && !matches!(one.kind, StorageKind::NodePath { .. } | StorageKind::Copy)
-    });
-    let data = printable(&listed(&Vec::from_iter(own.map(|one| one.name.clone())), "and")).into_owned();
+    };
+    let all = client.get::<Vec<Listed>>(&route).await?.into_iter();
+    let (shared, storage): (Vec<_>, Vec<_>) = all.partition(|one| one.is_shared && is_own(&one.storage));
+    let storage = Vec::from_iter(storage.into_iter().map(|one| one.storage));
+    let data = Vec::from_iter(storage.iter().filter(|one| is_own(one)).map(|one| printable(&one.name))).join(", ");
     if flags.volumes && !flags.yes && !data.is_empty() {
         ensure!(terminal::can_ask(), "this deletes {data} of {name} for good: add --yes");
         ensure!(confirm(&format!("This removes {name}, and deletes {data} for good."))?, "nothing was changed");
     }
     let has_removed = stack::remove(client, &name).await?;
+    for one in shared.iter().map(|one| printable(&one.storage.name)) {
+        eprintln!(
+            "note: {one} stays, because another stack has it too; `skep stack storage rm {name} {one}` deletes it"
+        );
+    }
     ensure!(has_removed || (flags.volumes && !storage.is_empty()), "nothing found in stack: {name}");
     if !flags.volumes {
         if !data.is_empty() {

@@ -152,7 +152,7 @@ impl ReleaseFlags {
         if change.is_empty() {
             return Ok(());
         }
-        let (stack, options) = (self.stack.get()?, ApplyOptions::of_amendment(self.detach));
+        let (stack, options) = (self.stack.for_change(client).await?, ApplyOptions::of_amendment(self.detach));
         settings::change(&stack, &change, client).await?;
         let names = Vec::from_iter(change.set.keys().chain(&change.unset).cloned());
         let done =

@@ -115,6 +115,9 @@ enum Action {
     },
     /// Take a server out of the cluster for good: move its tasks and volumes, demote it, and remove it
     Retire {
+        /// Leave the node's snapshots of volumes behind
+        #[arg(long)]
+        force: bool,
         /// The node
         node: String,
     },
@@ -177,7 +180,7 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
             }
             println!("{node}");
         }
-        Action::Retire { node } => retire::run(client, &node).await?,
+        Action::Retire { node, force } => retire::run(client, &node, force).await?,
         Action::Activate { node } => {
             let found = get(client, &node).await?;
             put(client, &found, &NodeSpec { availability: "active".into(), ..found.spec.clone() }).await?;

@@ -7,6 +7,7 @@ use http::Method;
 use skep_docker_json::types::swarm::Node;
 use skep_docker_json::types::system::SystemInfo;
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
+use skep_proto::model::recovery::SnapshotList;
 use skep_proto::model::volume::CopyState;
 use skep_proto::text::{listed, printable};
 use tokio::time::{Instant, sleep};
@@ -20,7 +21,7 @@ const DEMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(200);
 
 /// Each step can be repeated, so an interrupted command is run again.
-pub async fn run(client: &Client, node: &str) -> anyhow::Result<()> {
+pub async fn run(client: &Client, node: &str, force: bool) -> anyhow::Result<()> {
     let found = get(client, node).await?;
     let (id, name) = (&found.id, printable(&found.description.hostname));
     ensure!(found.status.state != "down", "{name} is down, so nothing can be moved: `skep node rm --force {name}`");
@@ -39,6 +40,13 @@ pub async fn run(client: &Client, node: &str) -> anyhow::Result<()> {
         let names = listed(&Vec::from_iter(left.into_iter().map(|copy| copy.name)), "and");
         bail!("{name} is drained, and stays in the cluster while it has {}: move or remove that", printable(&names));
     }
+    let SnapshotList { snapshots, warnings } = client.get("/skep/snapshots").await?;
+    warnings.iter().for_each(|warning| eprintln!("{}", printable(warning)));
+    ensure!(
+        force || snapshots.iter().all(|one| one.node != found.description.hostname),
+        "{name} is drained, and stays in the cluster while it has snapshots: `skep volume snapshot ls` lists them, and \
+         --force leaves them behind"
+    );
     update(client, id, |spec| {
         spec.role = "worker".into();
         Ok(())
@@ -50,6 +58,6 @@ pub async fn run(client: &Client, node: &str) -> anyhow::Result<()> {
         sleep(POLL).await;
     }
     client.call(Method::DELETE, &format!("/nodes/{id}?force=true"), None).await?;
-    println!("{name} has left the cluster, and can be switched off.");
+    println!("{name} has left the cluster. Its own paths, and containers from `docker run`, are still only there.");
     Ok(())
 }
