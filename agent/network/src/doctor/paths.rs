@@ -12,7 +12,7 @@ use tokio::time::Instant;
 /// Peers in one round. As many again are probed because their last probe failed.
 const PER_ROUND: usize = 3;
 /// WireGuard acknowledges data within 10 s, so a peer that only ignores echo requests is not silent for this long.
-const SILENCE: Duration = Duration::from_secs(20);
+const SILENCE: Duration = Duration::from_secs(14);
 /// Peers in a report.
 const MAX_NAMED: usize = 32;
 

@@ -24,7 +24,7 @@ use crate::kernel::node::MAIN_TABLE;
 use crate::kernel::{Inner, NodeNetwork, blocking, lock};
 use crate::netlink::{Requests, Rtnl, Via};
 
-const ROUND: Duration = Duration::from_secs(15);
+const ROUND: Duration = Duration::from_secs(10);
 /// Until a failed probe is repeated.
 const RECHECK: Duration = Duration::from_secs(4);
 
