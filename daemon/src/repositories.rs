@@ -4,6 +4,7 @@
 //! file and no variable of the manager. It reaches the cluster through a socket that has the stack's rights. It
 //! reads an [`Order`] on its standard input, and writes lines of JSON: each a [`Report`], the last perhaps a [`Failure`].
 
+use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::Router;
-use skep_builder::files::{Checkout, GitAccess, GitError, SshKey, branch_head, fetch_branch};
+use skep_builder::files::{Checkout, GitAccess, GitError, SshKey, branch_head, fetch_branch, other_branches};
 use skep_operations::Backend;
 use skep_proto::git::{GitAddress, GitScheme};
 use skep_proto::model::follow::{ApplyFlags, Cause, Commit, Follow};
@@ -113,6 +114,13 @@ impl Deployer for Repositories {
         let commit = timeout(HEAD_TIMEOUT, branch_head(&address, &access, &keys.0)).await;
         let commit = commit.map_err(|_| "the server does not answer")?.map_err(|error| explained(&error))?;
         Ok(Head { commit, known_hosts: fs::read_to_string(keys.0.join("known_hosts")).map_err(local)? })
+    }
+
+    async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, String> {
+        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys).map_err(local)?);
+        let access = access(follow, &address, &keys.0).map_err(local)?;
+        let listed = timeout(HEAD_TIMEOUT, other_branches(&address, &access, &keys.0)).await;
+        listed.map_err(|_| "the server does not answer")?.map_err(|error| explained(&error))
     }
 
     async fn deploy(&self, follow: &Follow, mut order: Order, reports: Sender<Report>) -> Result<(), Failure> {

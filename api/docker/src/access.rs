@@ -28,7 +28,7 @@ use crate::error::ApiError;
 const TEXT: &str = "text";
 
 /// What a viewer may read, with the type of the answer. `*` is one part of a path.
-const READABLE: [(&str, &str); 40] = [
+const READABLE: [(&str, &str); 41] = [
     ("_ping", TEXT),
     ("version", "Version"),
     ("info", "Info"),
@@ -64,6 +64,7 @@ const READABLE: [(&str, &str); 40] = [
     ("skep/top", "@all"),
     ("skep/routes", "@all"),
     ("skep/follows", "Following"),
+    ("skep/previews/*", "@all"),
     ("skep/doctor", "@all"),
     ("skep/logs", TEXT),
     ("skep/failures", "TaskFailures"),

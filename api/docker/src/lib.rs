@@ -71,6 +71,7 @@ pub fn router(backend: Backend, host: Host) -> Router {
         .merge(routes::services::routes())
         .merge(routes::stacks::routes())
         .merge(routes::follows::routes())
+        .merge(routes::previews::routes())
         .merge(routes::logins::routes())
         .merge(routes::history::routes())
         .merge(routes::sent_files::routes())

@@ -14,6 +14,7 @@ pub use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::kube::applied::AppliedPods;
 pub use skep_proto::model::schedule::{Concurrency, Schedule};
 use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec};
+use skep_proto::reference::full_image;
 
 use super::problem::{Problems, SourceLocation};
 
@@ -78,6 +79,28 @@ impl Stack {
             checkout.services.retain(|name, _| !directives.inactive.contains(name));
         }
         self.parts.services.retain(|service| !directives.inactive.contains(&service.spec.annotations.name));
+    }
+
+    /// Gives the images that it builds their default names, also in the services that only run them.
+    pub fn use_default_image_names(&mut self, is_built: impl Fn(&ImageBuild) -> bool) {
+        let mut names = BTreeMap::new();
+        for StackService { key, spec, build, .. } in &mut self.parts.services {
+            let Some((build, container)) =
+                build.as_mut().filter(|build| is_built(build)).zip(spec.task.containers.first_mut())
+            else {
+                continue;
+            };
+            let own = default_image(&self.name, key);
+            let earlier = std::mem::replace(&mut container.image, own.clone());
+            names.extend(build.tags.drain(..).chain([earlier]).map(|name| (full_image(&name), own.clone())));
+            build.has_image = false;
+        }
+        for task in self.parts.services.iter_mut().map(|service| &mut service.spec.task) {
+            let of_steps = task.pre_deploy.iter_mut().map(|step| &mut step.image);
+            for image in task.containers.iter_mut().map(|container| &mut container.image).chain(of_steps) {
+                names.get(&full_image(image)).into_iter().for_each(|own| image.clone_from(own));
+            }
+        }
     }
 
     /// The cluster's refusals as text, each with its location in the files.
@@ -172,6 +195,11 @@ impl ImageBuild {
     pub fn is_remote(&self) -> bool {
         is_remote_context(&self.context)
     }
+}
+
+/// The image of a service that has `build`, and no `image`.
+pub(crate) fn default_image(stack: &str, key: &str) -> String {
+    format!("{stack}-{key}").to_lowercase()
 }
 
 pub fn is_remote_context(context: &str) -> bool {

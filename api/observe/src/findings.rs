@@ -19,6 +19,7 @@ mod outage;
 mod ownership;
 mod placement;
 mod ports;
+pub mod previews;
 mod protection;
 #[cfg(test)]
 mod reference;
@@ -86,6 +87,7 @@ pub fn find(overview: &Overview, outputs: &Outputs) -> Vec<Finding> {
     for record in &overview.volumes {
         found.extend(backups::of_volume(overview, record));
     }
+    found.iter_mut().for_each(|finding| previews::soften(overview, finding));
     found.sort_by_key(|finding| std::cmp::Reverse(finding.outcome));
     found.into_iter().map(Finding::printable).collect()
 }

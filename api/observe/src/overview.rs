@@ -136,6 +136,8 @@ pub struct Overview {
     pub conflicts: Vec<skep_backend::ownership::Conflict>,
     /// The followed stacks, each with the time of its last change.
     pub follows: Vec<(String, Timestamp, skep_proto::model::follow::Follow)>,
+    /// The stacks that are previews.
+    pub previews: std::collections::BTreeSet<String>,
     /// The objects of Kubernetes whose settings do not all become labels of a service.
     pub annotated: Vec<Arc<skep_proto::model::Document>>,
     /// The documents with the routes of Ingresses.
@@ -355,6 +357,7 @@ impl Overview {
             undelivered: crate::findings::alerts::undelivered(state),
             conflicts: skep_backend::ownership::conflicts(state),
             follows: crate::findings::repositories::stored(state),
+            previews: crate::findings::previews::stacks(state),
             backup_targets: state.cluster().iter().flat_map(|cluster| &cluster.backup_targets).map(node_of).collect(),
             restored_at: state.document(&restored_path()).map(|mark| mark.meta.created_at),
             routes: Vec::new(),

@@ -1,5 +1,8 @@
 //! What only the cluster can see of an environment's separation: the stacks beside it. Pure.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 

@@ -29,6 +29,7 @@ mod order;
 mod pins;
 mod planner;
 mod pods;
+pub mod previews;
 pub mod protection;
 mod pulls;
 pub mod release;

@@ -20,6 +20,7 @@ use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::protection::is_name;
 use skep_proto::model::sent_files::{SentFiles, is_image_of};
 use skep_proto::model::service_storage::ServiceStorage;
+use skep_proto::model::stack::previews;
 use skep_proto::model::stack::rights::{Right, RightKind as Kind, Rights};
 use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpec, ServiceSpec, TaskSpec, route};
 use skep_proto::reference::{Parts, full_image, without_digest};
@@ -53,6 +54,20 @@ fn unless(is_allowed: bool, what: impl FnOnce() -> String) -> Verdict {
 impl StackLimit {
     pub fn of_token(stacks: impl Into<Arc<[String]>>) -> Self {
         Self { stacks: stacks.into(), approved: None }
+    }
+
+    /// Adds the previews that the patterns among its stacks stand for now. A pattern itself is the name of no stack.
+    #[must_use]
+    pub fn with_previews(self, state: &dyn ClusterState) -> Self {
+        let projects = self.stacks.iter().filter_map(|pattern| previews::project_of_pattern(pattern));
+        let previews = projects.flat_map(|project| crate::previews::stacks(state, project));
+        Self { stacks: self.stacks.iter().cloned().chain(previews).collect(), ..self }
+    }
+
+    /// Whether it may create and end the preview with this stack.
+    pub fn has_preview(&self, stack: &str) -> bool {
+        self.has(stack)
+            || previews::project_of(stack).is_some_and(|project| self.has(&previews::stack_name(project, "*")))
     }
 
     /// It has no rights while the stack's document cannot be read.

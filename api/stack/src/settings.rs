@@ -56,6 +56,18 @@ pub(crate) fn values(state: &dyn ClusterState, stack: &str) -> Result<Values, St
     Ok(Values { variables, domain: domain.unwrap_or_default() })
 }
 
+/// The stored variables of a stack, and those of the `.env` of its last release.
+///
+/// # Errors
+/// When the stack's document or its history cannot be read.
+pub fn variables(state: &dyn ClusterState, stack: &str) -> Result<skep_plan::sources::Variables, StackError> {
+    let history = crate::revisions::History::of(state, stack)?;
+    let sources = history.last().and_then(|last| last.wanted.sources.as_deref());
+    let mut all = sources.map(skep_manifest::sources::variables).unwrap_or_default();
+    all.extend(values(state, stack)?.variables);
+    Ok(all)
+}
+
 /// # Errors
 /// When the stack's document cannot be read.
 pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackError> {
@@ -82,10 +94,14 @@ pub async fn change(control: &dyn ControlPlane, stack: &str, change: &SettingsCh
 }
 
 /// Ends the following of a stack that is removed, its variables and its rights. Returns whether it had any of them.
+/// A preview ends altogether.
 ///
 /// # Errors
 /// Those of the store.
 pub async fn end(control: &dyn ControlPlane, stack: &str) -> Result<bool, StackError> {
+    if crate::previews::end(control, stack).await? {
+        return Ok(true);
+    }
     let has_followed = match follow::unfollow(control, stack).await {
         Err(StackError::NotFound(_) | StackError::Control(ControlError::NotFound { .. })) => false,
         ended => ended.map(|()| true)?,

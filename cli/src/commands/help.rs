@@ -10,7 +10,20 @@ use super::Invocation;
 pub const GROUPS: [(&str, &[&str]); 7] = [
     (
         "The application in this directory",
-        &["init", "apply", "status", "open", "logs", "exec", "env", "restart", "rollback", "port-forward", "down"],
+        &[
+            "init",
+            "apply",
+            "status",
+            "open",
+            "logs",
+            "exec",
+            "env",
+            "restart",
+            "rollback",
+            "preview",
+            "port-forward",
+            "down",
+        ],
     ),
     ("The cluster", &["cluster", "node", "dashboard", "doctor", "lab", "swarm"]),
     (
@@ -74,7 +87,7 @@ The application in this directory (add -e staging for another environment):
   apply      Build and release the Compose file, or Kubernetes manifests
   status     Show its health, addresses, release and protection; open visits it
   logs       Print its logs; exec runs a command in a service
-  env        List, set and generate its variables
+  env        List, set and generate its variables; preview runs its branches
   restart    Restart its services; rollback returns to the previous release
   down       Remove it, with --volumes also its data
   port-forward, service run, stack protect, stack follow: reach a database, run

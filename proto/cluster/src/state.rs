@@ -9,6 +9,7 @@ use skep_proto::model::image_transfer::LocalImages;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::stack::previews::{self, Preview, Previews};
 use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId, Service,
@@ -99,6 +100,21 @@ pub trait ClusterState: Send + Sync + 'static {
     /// [`Unreadable`].
     fn points(&self, stack: &str) -> Result<Points, Unreadable> {
         self.document(&Points::path(stack)).map_or_else(|| Ok(Points::default()), |stored| stored.read())
+    }
+
+    /// # Errors
+    /// [`Unreadable`].
+    fn previews(&self, project: &str) -> Result<Previews, Unreadable> {
+        self.document(&Previews::path(project)).map_or_else(|| Ok(Previews::default()), |document| document.read())
+    }
+
+    /// `None` for a stack that is no preview.
+    ///
+    /// # Errors
+    /// [`Unreadable`].
+    fn preview(&self, stack: &str) -> Result<Option<Preview>, Unreadable> {
+        let Some(project) = previews::project_of(stack) else { return Ok(None) };
+        Ok(self.previews(project)?.stacks.remove(stack))
     }
     /// # Errors
     /// [`Unreadable`].

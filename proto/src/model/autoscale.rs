@@ -20,6 +20,8 @@ pub struct Autoscale {
     pub idle: Duration,
     /// The service shrinks to the most tasks that it has needed in this time.
     pub window: Duration,
+    /// It sleeps and wakes with the other services of its stack that have this.
+    pub is_together: bool,
 }
 
 /// What one task should use.
@@ -38,7 +40,8 @@ impl Autoscale {
             return Ok(None);
         }
         let (idle, window) = (Duration::from_secs(600), Duration::from_secs(300));
-        let mut this = Self { min: 1, max: 0, cpu: None, memory: None, requests: None, idle, window };
+        let mut this =
+            Self { min: 1, max: 0, cpu: None, memory: None, requests: None, idle, window, is_together: false };
         for (option, value) in family(labels, AUTOSCALE_LABEL) {
             let (key, value) = settings::read_option(AUTOSCALE_LABEL, option, value)?;
             this.set(key, value)?;
@@ -49,7 +52,10 @@ impl Autoscale {
                 this.min.max(1)
             ));
         }
-        if this.memory.is_none() && this.requests.is_none() {
+        if this.is_together && this.min > 0 {
+            return Err(format!("{AUTOSCALE_LABEL}.together needs the label {AUTOSCALE_LABEL}.min=0"));
+        }
+        if this.memory.is_none() && this.requests.is_none() && !(this.is_together && this.max == 1) {
             this.cpu.get_or_insert(Target::Percent(70));
         }
         Ok(Some(this))
@@ -58,6 +64,11 @@ impl Autoscale {
     pub fn of(spec: &ServiceSpec) -> Option<Self> {
         let is_replicated = matches!(spec.mode, ServiceMode::Replicated { .. });
         Self::read(&spec.annotations.labels).ok().flatten().filter(|_| is_replicated)
+    }
+
+    /// The fewest tasks that a load or an update leaves. Only its stack puts a service to sleep that is `together`.
+    pub fn min_awake(&self) -> u64 {
+        self.min.max(self.is_together.into())
     }
 
     /// Thousandths of a CPU for each task.
@@ -86,6 +97,7 @@ impl Autoscale {
             (labels::AUTOSCALE_REQUESTS_LABEL, Value::Number(requests)) => self.requests = Some(requests),
             (labels::AUTOSCALE_IDLE_LABEL, Value::Duration(time)) => self.idle = time,
             (labels::AUTOSCALE_WINDOW_LABEL, Value::Duration(time)) => self.window = time,
+            (labels::AUTOSCALE_TOGETHER_LABEL, Value::Flag(is_on)) => self.is_together = is_on,
             _ => return Err(format!("the label {key} is not supported")),
         }
         Ok(())
@@ -109,10 +121,11 @@ pub fn has_any(labels: &Labels) -> bool {
     family(labels, AUTOSCALE_LABEL).next().is_some()
 }
 
-/// Gives an autoscaled spec the number of tasks of the `present` one, within its own bounds.
+/// Gives an autoscaled spec the number of tasks of the `present` one, within its own bounds. A new spec wakes
+/// a stack that sleeps together, because its migration needs the database.
 pub fn keep_count(spec: &mut ServiceSpec, present: ServiceMode) {
     if let (Some(bounds), ServiceMode::Replicated { replicas }) = (Autoscale::of(spec), present) {
-        spec.mode = ServiceMode::Replicated { replicas: replicas.clamp(bounds.min, bounds.max) };
+        spec.mode = ServiceMode::Replicated { replicas: replicas.clamp(bounds.min_awake(), bounds.max) };
     }
 }
 
@@ -122,7 +135,7 @@ pub(super) fn check(spec: &ServiceSpec, has_route: bool) -> Result<(), String> {
         ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::ReplicatedJob { .. } => {
             "only a replicated service can be autoscaled"
         }
-        _ if !has_route && (wanted.min == 0 || wanted.requests.is_some()) => {
+        _ if !has_route && (wanted.min_awake() == 0 || wanted.requests.is_some()) => {
             "scaling to zero or by requests needs a route: only the gateway counts requests"
         }
         _ if wanted.memory.is_some() && wanted.memory_target(spec).is_none() => {

@@ -107,6 +107,8 @@ pub enum Feature {
     SecondFaults,
     /// The gateway's settings have a base domain.
     BaseDomain,
+    /// The leader prepares and removes previews, and the services of a stack can sleep together.
+    Previews,
 }
 
 impl Feature {
@@ -153,6 +155,7 @@ impl Feature {
             | Self::Boots
             | Self::SecondFaults
             | Self::BaseDomain
+            | Self::Previews
             | Self::MountOrder => 17,
         }
     }

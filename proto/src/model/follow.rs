@@ -65,6 +65,9 @@ pub struct Source {
     pub ssh_key: Confidential,
     #[serde(default, skip_serializing_if = "is_default")]
     pub no_build: bool,
+    /// The stack is `PROJECT-ENVIRONMENT`; empty for production. Stored since cluster version 17.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub environment: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

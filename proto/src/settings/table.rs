@@ -147,6 +147,8 @@ table! {
         "The requests in flight that each task should have";
     AUTOSCALE_IDLE_LABEL = "skep.autoscale.idle", [Service], seconds(5, 30 * DAY), "10m", Stack,
         "With a minimum of 0, the time without a request after which no task runs";
+    AUTOSCALE_TOGETHER_LABEL = "skep.autoscale.together", [Service], Flag, "false", Stack,
+        "With a minimum of 0, the services of a stack that have it sleep and wake as one, also those without a route";
     AUTOSCALE_WINDOW_LABEL = "skep.autoscale.window", [Service], seconds(0, 30 * DAY), "5m", Stack,
         "The service shrinks to the most tasks that it has needed in this time";
     CANARY_STEPS_LABEL = "skep.canary.steps", [Service], Steps, "10,50", Stack,

@@ -4,8 +4,6 @@
 # shellcheck source-path=SCRIPTDIR
 . "$(dirname "$0")/session.sh"
 
-lacks() { "${@:2}" >../said 2>&1 && ! grep -qe "$1" ../said || { cat ../said; false; }; }
-
 mkdir -p shop colleague/shop
 cd shop || exit
 printf 'FROM busybox:test\nEXPOSE 8000\nSTOPSIGNAL KILL\nCMD echo started $GREETING >&2; test "$GREETING" != bad && exec httpd -f -p 8000\n' >Dockerfile

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the scripts of advice.rs and application.rs begin with. They end with `exit $status`.
+# What the scripts of advice.rs, application.rs and previews.rs begin with. They end with `exit $status`.
 exec >&2
 # Each command runs, also after another has failed.
 trap 'echo "FAILED in line $LINENO: $(sed -n "${LINENO}p" "$script")"; status=1' ERR
@@ -10,4 +10,10 @@ skep() { "$SKEP" "$@"; }
 says() { "${@:2}" >../said 2>&1 && grep -qe "$1" ../said || { cat ../said; false; }; }
 # TEXT COMMAND...: the command fails, and prints the text.
 refused() { ! "${@:2}" >../said 2>&1 && grep -qe "$1" ../said || { cat ../said; false; }; }
-soon() { for _ in {1..90}; do "$@" && return; sleep 1; done; false; }
+# TEXT COMMAND...: the command succeeds, and does not print the text.
+lacks() { "${@:2}" >../said 2>&1 && ! grep -qe "$1" ../said || { cat ../said; false; }; }
+# COMMAND...: it succeeds within 90 attempts. Otherwise the script ends, because all later waits would last as long.
+soon() {
+  for _ in {1..89}; do "$@" >/dev/null 2>&1 && return; sleep 1; done
+  "$@" || { echo "FAILED in line ${BASH_LINENO[0]}: $*"; exit 1; }
+}

@@ -1,11 +1,12 @@
 //! Reads a branch of a repository that a stack follows.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use skep_proto::git::GitAddress;
 
 use super::git::{Fetch, GitAccess};
-use super::git_command::GitError;
+use super::git_command::{GitError, MAX_OUTPUT};
 
 pub struct Checkout {
     pub commit: String,
@@ -19,6 +20,30 @@ pub struct Checkout {
 /// [`GitError`].
 pub async fn branch_head(address: &GitAddress, access: &GitAccess, work: &Path) -> Result<String, GitError> {
     Ok(find(address, access, work).await?.0)
+}
+
+/// The commits of all branches but the address's own, by their names.
+///
+/// # Errors
+/// [`GitError`], also for a list that is too long to be read whole.
+pub async fn other_branches(
+    address: &GitAddress,
+    access: &GitAccess,
+    work: &Path,
+) -> Result<BTreeMap<String, String>, GitError> {
+    let git = Fetch::new(address, access, work).open(address, work).await?;
+    let listed = git.run(&["ls-remote", "--symref", "origin", "HEAD", "refs/heads/*"]).await?;
+    if listed.len() as u64 >= MAX_OUTPUT {
+        return Err(GitError::Invalid("it has too many branches to list: delete those that are merged".into()));
+    }
+    let entries = listed.lines().filter_map(|line| line.split_once('\t'));
+    let default =
+        entries.clone().filter(|(_, name)| *name == "HEAD").find_map(|(target, _)| target.strip_prefix("ref: "));
+    let own = if address.reference.is_empty() { default } else { Some(&*address.reference) };
+    let others = entries.filter(|(commit, name)| Some(*name) != own && !commit.starts_with("ref: "));
+    Ok(others
+        .filter_map(|(commit, name)| Some((name.strip_prefix("refs/heads/")?.to_owned(), commit.to_owned())))
+        .collect())
 }
 
 /// The commit and the full name of the branch, or else of the tag with its name, as for `git clone --branch`.

@@ -18,6 +18,7 @@ use skep_operations::Backend;
 use skep_operations::{access, documents};
 use skep_proto::model::Timestamp;
 use skep_proto::model::load::LoadQuery;
+use skep_proto::model::stack::previews::project_of_pattern;
 
 use crate::session::{self, Grant};
 use crate::{App, Dashboard, serve_connection};
@@ -155,10 +156,12 @@ async fn create_token(
     let backend: &Backend = dashboard.observer.backend();
     let now: Timestamp = (backend.clock)();
     let expires = new.valid.map(|seconds| now.after(Duration::from_secs(seconds)));
-    if let Some(name) = new.stacks.iter().find(|name| !skep_manifest::reader::is_stack_name(name)) {
-        return Err(
-            skep_backend::ControlError::InvalidArgument(format!("{name:?} is not a valid name of a stack")).into()
-        );
+    let is_valid = |name: &str| skep_stack::is_stack_name(project_of_pattern(name).unwrap_or(name));
+    if let Some(name) = new.stacks.iter().find(|name| !is_valid(name)) {
+        return Err(skep_backend::ControlError::InvalidArgument(format!(
+            "{name:?} is neither the name of a stack, nor PROJECT-pr-* for all previews of a project"
+        ))
+        .into());
     }
     let token = access::create_token(&*backend.control()?, &new.name, (new.role, new.stacks.clone()), expires).await?;
     Ok((StatusCode::CREATED, axum::Json(CreatedToken { token, stacks: new.stacks })).into_response())

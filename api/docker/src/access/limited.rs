@@ -54,6 +54,7 @@ pub async fn answer(
         ("GET" | "HEAD", ["_ping" | "version"]) | ("POST", ["skep", "stacks", "apply"]) => {}
         // Their handlers select only within the limit.
         ("GET", ["skep", "logs" | "failures" | "load"]) => {}
+        (_, ["skep", "stacks", stack, "preview"]) if limit.has_preview(stack) => {}
         (_, ["skep", "stacks", stack, _, ..]) if limit.has(stack) => {}
         (_, ["skep", "stacks", stack, _, ..]) => {
             return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.stacks.join(" or "))));

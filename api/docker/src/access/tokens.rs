@@ -75,7 +75,8 @@ async fn answer(
     });
     let response = match token.role {
         _ if !token.stacks.is_empty() => {
-            limited::answer(api, &*control, (&token.name, StackLimit::of_token(token.stacks)), request).await?
+            let limit = StackLimit::of_token(token.stacks).with_previews(&*control.state());
+            limited::answer(api, &*control, (&token.name, limit), request).await?
         }
         Role::Admin => api.oneshot(request).await.into_response(),
         Role::Operator | Role::Viewer => viewers.oneshot(request).await.into_response(),

@@ -26,6 +26,7 @@ pub(crate) mod logins;
 pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;
+pub(crate) mod previews;
 pub(crate) mod secrets;
 pub(crate) mod sent_files;
 pub(crate) mod services;

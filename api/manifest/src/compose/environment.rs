@@ -41,7 +41,7 @@ pub fn own_files(tree: &Rc<Node>, production: &Node, environment: &Environment, 
                 "secrets" | "configs" if own.get("external").is_none() => &["name"],
                 "secrets" if is_shared("external") && (is_shared("name") || own.get("name").is_none()) => {
                     let Entry { key, location, .. } = entry;
-                    let file = format!("compose.{}.yaml", environment.name);
+                    let file = format!("compose.{}.yaml", environment.suffix());
                     problems
                         .add(*location, format!("the secret {key} is production's: give it another name in {file}"));
                     return None;
@@ -113,7 +113,7 @@ fn without(node: &Rc<Node>, keys: &[&str]) -> Rc<Node> {
 }
 
 /// Takes from the services what those of production have: hosts, published ports, paths of nodes, container names and
-/// the labels for proxies.
+/// the labels for proxies. A preview keeps none of these, because all previews have the same files and variables.
 pub fn separate(
     services: &mut [StackService],
     production: &[StackService],
@@ -121,9 +121,11 @@ pub fn separate(
     problems: &mut Problems,
 ) {
     let Some(environment) = &scope.options.own_environment else { return };
+    let production = &if environment.is_preview() { [&*services, production].concat() } else { production.to_vec() };
     let plain = addresses::host(scope.stack, &scope.options.domain);
     let is_taken = services.iter().flat_map(|service| service.spec.routes()).any(|route| route.host == plain);
-    let hosts = own_hosts(production, environment, scope, is_taken);
+    let mut hosts = own_hosts(production, environment, scope, is_taken);
+    hosts.retain(|host, _| !host.ends_with(&plain));
     let mounts = production.iter().flat_map(|service| service.spec.mounts());
     let written = Vec::from_iter(mounts.filter(|mount| !mount.read_only).filter_map(Mount::host_path).map(Path::new));
     for StackService { key, location, spec, .. } in services {
@@ -132,7 +134,7 @@ pub fn separate(
         let on_host = |spec: &ServiceSpec| spec.task.networks.iter().any(|network| network.target == "host");
         let name = &environment.name;
         if on_host(spec) && on_host(shared) {
-            let advice = format!("write `network_mode: !reset` in compose.{name}.yaml");
+            let advice = format!("write `network_mode: !reset` in compose.{}.yaml", environment.suffix());
             problems.add(*location, format!("{key} would take production's ports on the host's network: {advice}"));
         }
         let mut left_out = Vec::new();

@@ -319,7 +319,7 @@ impl<'a> Reader<'a> {
         if self.container.image.is_empty() {
             match self.build {
                 // Compose's name.
-                Some(_) => self.container.image = format!("{}-{key}", names.scope.stack).to_lowercase(),
+                Some(_) => self.container.image = crate::stack::default_image(names.scope.stack, key),
                 None => problems
                     .add(entry.location, format!("the service {key} has no image: name one under image or build")),
             }

@@ -55,6 +55,10 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
         Some(Kind::Policy) => {
             ("No stack is backed up, and none gets further standbys.", ", and run `skep stack protect --default` again")
         }
+        Some(Kind::Previews) => (
+            "No preview of the project begins, is deployed or ends.",
+            ", remove the stacks of its previews, and run `skep preview set` again",
+        ),
         Some(Kind::Logins) => ("Nodes pull images without the stored logins.", ", and run `skep registry login` again"),
         Some(Kind::SealingKey) => (
             "No encrypted secret can be opened.",

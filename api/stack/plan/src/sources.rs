@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use skep_proto::model::stack::previews;
 
 pub type Variables = BTreeMap<String, String>;
 
@@ -68,6 +69,15 @@ impl Environment {
         format!("{project}-{}", self.name)
     }
 
+    pub fn is_preview(&self) -> bool {
+        self.name.starts_with(previews::PREFIX)
+    }
+
+    /// The part that the names of its own files have. All previews share theirs.
+    pub fn suffix(&self) -> &str {
+        if self.is_preview() { previews::FILES } else { &self.name }
+    }
+
     /// The name of the file with the variables; `None` is production.
     pub fn dotenv(environment: Option<&Self>) -> String {
         environment.map_or_else(|| ".env".to_owned(), |own| own.file(".env"))
@@ -76,6 +86,6 @@ impl Environment {
     /// The environment's own file in place of one with production's values: `db.env.staging` for `db.env`.
     pub fn file(&self, path: &str) -> String {
         let plain = path.strip_suffix(".age").unwrap_or(path);
-        format!("{plain}.{}{}", self.name, &path[plain.len()..])
+        format!("{plain}.{}{}", self.suffix(), &path[plain.len()..])
     }
 }

@@ -39,6 +39,8 @@ pub struct Head {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Order {
     pub stack: String,
+    /// Empty for production.
+    pub environment: String,
     pub commit: Commit,
     pub files: Vec<String>,
     pub no_build: bool,

@@ -77,6 +77,9 @@ pub async fn follow(control: &dyn ControlPlane, stack: &str, request: FollowRequ
     if request.no_build || !request.ssh_key.is_empty() || request.flags.is_some() {
         settings::require_managers(&*state)?;
     }
+    if !request.environment.is_empty() {
+        check_environment(&*state, stack, &request.environment)?;
+    }
     let next = |stored: Option<Follow>| -> Result<Follow, ControlError> {
         let source = source::changed(stored.as_ref().map(|old| &old.source), &request);
         let follow = with_source(stored, &source.map_err(ControlError::InvalidArgument)?, &request);
@@ -91,6 +94,17 @@ pub async fn follow(control: &dyn ControlPlane, stack: &str, request: FollowRequ
         following: shown(&*control.current_state().await?, stack, &follow),
         hook_secret: follow.hook_secret.0,
     })
+}
+
+fn check_environment(state: &dyn ClusterState, stack: &str, environment: &str) -> Result<(), StackError> {
+    crate::previews::require_managers(state)?;
+    if environment.starts_with(skep_proto::model::stack::previews::PREFIX) {
+        return Err(StackError::Invalid("previews follow their branches by `skep preview set --branches`".into()));
+    }
+    if !stack.ends_with(&format!("-{environment}")) {
+        return Err(StackError::Invalid(format!("the name of the stack {stack} does not end with -{environment}")));
+    }
+    Ok(())
 }
 
 fn with_source(stored: Option<Follow>, source: &Source, request: &FollowRequest) -> Follow {

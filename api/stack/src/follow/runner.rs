@@ -16,6 +16,7 @@ use skep_operations::Backend;
 use skep_operations::documents::change;
 use skep_proto::model::document::Kind;
 use skep_proto::model::follow::{Cause, Deployment, Follow, NAME, Source};
+use skep_proto::model::stack::previews::PREFIX;
 use skep_proto::model::{DocumentId, Timestamp};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -24,6 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::deployment::{self, Failure, Head, Order, Report};
 use crate::sealed::Vault;
+use crate::{StackError, previews};
 
 /// Time between two looks for followed stacks while there is none.
 const IDLE: Duration = Duration::from_secs(2);
@@ -40,6 +42,12 @@ pub trait Deployer: Send + Sync + 'static {
     /// # Errors
     /// Why the branch cannot be read.
     async fn head(&self, follow: &Follow) -> Result<Head, String>;
+
+    /// The commits of all branches but the followed one, by their names.
+    ///
+    /// # Errors
+    /// Why they cannot be listed completely.
+    async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, String>;
 
     /// Deploys the branch, which may have moved beyond the order's commit.
     ///
@@ -155,7 +163,12 @@ impl Looker {
     async fn look(&self, stack: &str) -> Result<Follow, ControlError> {
         let before = self.update(stack, |follow| follow).await?;
         let head = self.deployer.head(&before).await;
-        self.update(stack, |follow| deployment::looked(follow, &before, head.clone(), self.now())).await
+        let follow = self.update(stack, |follow| deployment::looked(follow, &before, head.clone(), self.now())).await?;
+        if head.is_ok() && follow.source == before.source {
+            let looked = previews::branches::look(&*self.backend.control()?, &*self.deployer, (stack, &follow)).await;
+            looked.unwrap_or_else(|error| tracing::warn!(stack, %error, "previews wait for the next look"));
+        }
+        Ok(follow)
     }
 
     async fn keep_deploying(&self, stack: &str, mut document: watch::Receiver<Follow>) {
@@ -187,7 +200,7 @@ impl Looker {
         let (Some(current), true) = (&follow.current, attempt(&follow) == own) else { return Ok(()) };
         let (sender, mut receiver) = mpsc::channel(MAX_REPORTS);
         let deploying = async {
-            let order = self.order(stack, &follow, current)?;
+            let order = self.order(stack, &follow, current).await?;
             let vault = order.vault.clone();
             let deployed = self.deployer.deploy(&follow, order, sender).await;
             deployed.map_err(|failure| Failure::new(failure.cause, vault.concealed(&failure.text)))
@@ -208,11 +221,16 @@ impl Looker {
         self.record(stack, own, |follow| deployment::ended(follow, failure.clone(), self.now())).await
     }
 
-    fn order(&self, stack: &str, follow: &Follow, current: &Deployment) -> Result<Order, Failure> {
-        let state =
-            self.backend.control().map_err(|error| Failure::new(Cause::Interrupted, error.to_string()))?.state();
+    async fn order(&self, stack: &str, follow: &Follow, current: &Deployment) -> Result<Order, Failure> {
+        let interrupted = |error: StackError| Failure::new(Cause::Interrupted, error.to_string());
+        let control = self.backend.control().map_err(|error| interrupted(error.into()))?;
+        if follow.source.environment.starts_with(PREFIX) {
+            previews::open(&*control, stack).await.map_err(interrupted)?;
+        }
+        let state = control.state();
         Ok(Order {
             stack: stack.to_owned(),
+            environment: follow.source.environment.clone(),
             commit: current.commit.clone(),
             files: follow.source.files.clone(),
             no_build: follow.source.no_build,

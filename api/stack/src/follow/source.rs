@@ -35,6 +35,9 @@ pub struct FollowRequest {
     pub ssh_key: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub no_build: bool,
+    /// As [`Source::environment`]. Once it is set, it stays.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub environment: String,
     /// The options that the user did not give, and that stay as they are.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keep: Vec<FollowOption>,
@@ -68,6 +71,9 @@ pub(super) fn changed(old: Option<&Source>, request: &FollowRequest) -> Result<S
     } else {
         source(request.clone())?
     };
+    if new.environment.is_empty() {
+        new.environment.clone_from(&old.environment);
+    }
     let (before, now) = (address(old)?, address(&new)?);
     let is_same_host = before.host == now.host && matches!(now.scheme, GitScheme::Https | GitScheme::Ssh);
     // `https://USER@HOST` alone would be read as a token.
@@ -113,7 +119,9 @@ pub(super) fn source(request: FollowRequest) -> Result<Source, String> {
 
 /// `url` has no login.
 fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source, String> {
-    let FollowRequest { branch, files, interval, is_admin, password, certificates, ssh_key, no_build, .. } = request;
+    let FollowRequest {
+        branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment, ..
+    } = request;
     // Beside SSH it is for submodules and Git LFS.
     if !password.is_empty() && !matches!(GitAddress::parse(url)?.scheme, GitScheme::Https | GitScheme::Ssh) {
         return Err("a password or token is sent only over https://".to_owned());
@@ -135,7 +143,8 @@ fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source,
         return Err(format!("at most {MAX_FILES} files are applied: name their directory"));
     }
     let (url, user, password, ssh_key) = (url.into(), user.into(), Confidential(password), Confidential(ssh_key));
-    let source = Source { url, user, branch, files, interval, is_admin, password, certificates, ssh_key, no_build };
+    let source =
+        Source { url, user, branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment };
     address(&source).map(|_| source)
 }
 

@@ -121,13 +121,7 @@ pub async fn remove(backend: &Backend, stack: &str, name: &str) -> Result<(), St
     let state = control.current_state().await?;
     let storage = removable(&*state, stack, name)?;
     if storage.origin != Origin::External {
-        for (node, volumes) in copies(&*state, &storage) {
-            let Some(node) = state.node(node) else { continue };
-            let order = StorageOrder { remove: volumes.into_iter().collect(), ..StorageOrder::default() };
-            let removed = backend.remote.order_storage(node.id, &order).await;
-            removed.map_err(|error| refused(name, &format!("node {}: {error}", node.description.hostname)))?;
-        }
-        forget_volumes(&*control, &storage).await?;
+        delete(backend, &*state, &storage).await?;
     }
     let without = |stored: Option<Stack>| {
         let mut stored = stored.unwrap_or_else(|| Stack::new(stack));
@@ -136,6 +130,17 @@ pub async fn remove(backend: &Backend, stack: &str, name: &str) -> Result<(), St
     };
     documents::change(&*control, (stack, stack::NAME), without).await?;
     Ok(())
+}
+
+/// Deletes its volumes on all nodes, and their records.
+pub(crate) async fn delete(backend: &Backend, state: &dyn ClusterState, storage: &Storage) -> Result<(), StackError> {
+    for (node, volumes) in copies(state, storage) {
+        let Some(node) = state.node(node) else { continue };
+        let order = StorageOrder { remove: volumes.into_iter().collect(), ..StorageOrder::default() };
+        let removed = backend.remote.order_storage(node.id, &order).await;
+        removed.map_err(|error| refused(&storage.name, &format!("node {}: {error}", node.description.hostname)))?;
+    }
+    forget_volumes(&*backend.control()?, storage).await
 }
 
 fn removable(state: &dyn ClusterState, stack: &str, name: &str) -> Result<Storage, StackError> {

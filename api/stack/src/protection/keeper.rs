@@ -28,6 +28,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::empty_starts::EmptyStarts;
 use super::images::ImageKeeper;
 use super::{CANCELLED, change, failed, has_content, target_of};
+use crate::previews::removal::Removals;
 use crate::{StackError, Stacks};
 
 /// Between two looks at who leads and what is due.
@@ -90,13 +91,16 @@ impl Keeper {
 
     async fn lead(self: &Arc<Self>, control: Arc<dyn ControlPlane>, term: u64) {
         let (mut runs, mut images, mut looked) = (BTreeMap::new(), ImageKeeper::default(), None);
-        let mut empty_starts = EmptyStarts::default();
+        let (mut empty_starts, mut previews) = (EmptyStarts::default(), Removals::default());
         while self.leading().is_some_and(|(present, own)| own == term && Arc::ptr_eq(&present, &control)) {
             // Schedules have whole minutes.
             let state = control.state();
             let minute = state.now().0 / 60_000;
             if looked.replace((state.index(), minute)) != looked && state.managers_support(Feature::StackProtection) {
-                self.engine.iter().for_each(|(backend, _)| images.look(backend, &*state));
+                if let Some((backend, _)) = &self.engine {
+                    images.look(backend, &*state);
+                    previews.look(backend, &*state);
+                }
                 empty_starts.look(&control, &*state);
                 self.schedule(&*control, &state).await;
                 let mut earlier = std::mem::take(&mut runs);
@@ -206,6 +210,7 @@ impl Run {
             Work::Backup { target, is_scheduled } => self.back_up(target, *is_scheduled).await,
             Work::Restore(restore) => self.restore(restore, &job).await,
             Work::Remove { target, point } => self.remove(target, point).await,
+            Work::Copy { from } => self.copy_data(from, &job).await,
         };
         match done {
             Err(error) if is_temporary(&error) => return Err(error),

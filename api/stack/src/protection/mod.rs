@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `keeper` | starts the jobs that are due, and runs them while this manager leads |
 //! | `backup`, `restore`, `garbage` | those jobs |
+//! | `preview_data` | the job that copies the data for a new preview |
 //! | `point` | what a recovery point holds |
 //! | `namespace` | the share of kubectl's objects and pods in those jobs |
 //! | `empty_starts` | looks in the targets for earlier data of new claims |
@@ -23,6 +24,7 @@ mod keeper;
 mod namespace;
 mod placement;
 mod point;
+mod preview_data;
 mod restore;
 #[cfg(test)]
 mod tests;
@@ -141,6 +143,7 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
     }
     check_managers(&*state, stack)?;
     match &mut work {
+        Work::Copy { .. } => return Err(StackError::Invalid("data is copied only for a new preview".into())),
         Work::Restore(points::Restore { snapshots: Some(snapshots), target, .. }) => {
             if state.nodes().iter().any(|node| node.manager.is_some() && !node.supports(Feature::Reboots)) {
                 return Err(failed("a manager runs a release that restores no stack from snapshots: upgrade it first"));

@@ -161,7 +161,7 @@ impl Run {
         Ok(notes)
     }
 
-    async fn fetch(
+    pub(super) async fn fetch(
         &self,
         parts: &[Part],
         restore: &Restore,
@@ -246,7 +246,7 @@ impl Run {
 
     /// Returns the records of all volumes. A lost node may have the only good copy by now, so it is waited for, until the
     /// user replaces the job.
-    async fn until_replaced(&self) -> Result<Vec<Arc<ClusterVolume>>, StackError> {
+    pub(super) async fn until_replaced(&self) -> Result<Vec<Arc<ClusterVolume>>, StackError> {
         let busy = |state: &dyn ClusterState| {
             let recoveries = state.volumes().into_iter().filter_map(|record| record.recovery.clone());
             let own = Vec::from_iter(recoveries.filter(|recovery| recovery.held_for.as_ref() == Some(&self.stack)));
@@ -442,7 +442,7 @@ fn returning_settings(present: &Stack, saved: &Stack) -> Vec<String> {
     notes
 }
 
-fn failure(records: &[Arc<ClusterVolume>], part: &Part) -> Option<String> {
+pub(super) fn failure(records: &[Arc<ClusterVolume>], part: &Part) -> Option<String> {
     let failure = records
         .iter()
         .filter(|record| record.name() == part.record)

@@ -16,6 +16,7 @@ use skep_proto::model::FileKind;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::SealingKey;
 use skep_proto::model::repository::Confidential;
+use skep_proto::model::stack::previews;
 
 use crate::{Request, StackError};
 use age::{AgeError, Encrypted};
@@ -63,7 +64,16 @@ pub async fn recipient(control: &dyn ControlPlane, stack: &str) -> Result<Recipi
     require_version(&*control.current_state().await?, "an encrypted secret")?;
     let new = || SealingKey { key: Confidential(hex::encode(rand::random::<[u8; 32]>())) };
     let key = change(control, ("", KEY), |stored| Ok::<_, ControlError>(stored.unwrap_or_else(new))).await?;
-    Ok(Recipient::new(stack, &identity(&key, stack)))
+    let owner = key_owner(&*control.state(), stack);
+    Ok(Recipient::new(&owner, &identity(&key, &owner)))
+}
+
+/// The stack whose key opens the files. All previews of a project have the same files, and so share a key.
+fn key_owner(state: &dyn ClusterState, stack: &str) -> String {
+    match (previews::project_of(stack), state.preview(stack)) {
+        (Some(project), Ok(Some(_))) => format!("{project}-{}", previews::FILES),
+        _ => stack.to_owned(),
+    }
 }
 
 fn identity(key: &SealingKey, stack: &str) -> age::Key {
@@ -78,7 +88,7 @@ pub(crate) struct Opened {
 
 /// Replaces the encrypted secrets of a request by their content.
 pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
-    let stack = &request.wanted.name;
+    let stack = &key_owner(state, &request.wanted.name);
     let key = state.document(&Kind::SealingKey.path("", KEY)).map(|stored| stored.read::<SealingKey>());
     let mut opened = Opened::default();
     let files = request.wanted.files.iter().zip(&mut request.contents);

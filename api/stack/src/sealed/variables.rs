@@ -34,7 +34,7 @@ impl Vault {
         let key = state.document(&Kind::SealingKey.path("", super::KEY)).and_then(|key| key.read::<SealingKey>().ok());
         Ok(Self {
             variables: state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)).collect(),
-            identity: key.map(|key| super::identity(&key, stack)),
+            identity: key.map(|key| super::identity(&key, &super::key_owner(state, stack))),
         })
     }
 

@@ -46,7 +46,9 @@ pub struct StackFlag {
 
 fn environment_name(text: &str) -> Result<String, &'static str> {
     let is_valid = skep_stack::is_stack_name(text) && !text.contains('_') && !text.ends_with('-') && text != "override";
-    is_valid.then(|| text.to_owned()).ok_or("write lower-case letters, digits and -, like staging or pr-12")
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or("write lower-case letters, digits and -, like staging, or pr-12 for a preview")
 }
 
 impl EnvironmentFlag {
@@ -59,7 +61,11 @@ impl EnvironmentFlag {
         Environment::dotenv(self.own().as_ref())
     }
 
-    fn own(&self) -> Option<Environment> {
+    pub fn is_preview(&self) -> bool {
+        self.own().is_some_and(|own| own.is_preview())
+    }
+
+    pub fn own(&self) -> Option<Environment> {
         self.name().map(|name| Environment { name: name.to_owned(), has_override: false })
     }
 }

@@ -30,7 +30,8 @@ enum Action {
         /// What it allows: viewer, operator or admin
         #[arg(long, default_value = "viewer")]
         role: Role,
-        /// Instead of a role: it builds and deploys this stack, and sees nothing else; may be repeated
+        /// Instead of a role: it builds and deploys this stack, or with 'shop-pr-*' the previews of shop, and
+        /// sees nothing else; may be repeated
         #[arg(long, conflicts_with = "role")]
         stack: Vec<String>,
         /// How long it is valid, such as 12h or 90d [default: until it is removed]

@@ -9,6 +9,7 @@ pub mod measurements;
 mod rule;
 #[cfg(test)]
 mod tests;
+mod together;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -113,8 +114,16 @@ impl Planner for Autoscaler {
             return Plan { groups: Vec::new(), recheck_at: is_judged.then(|| now.after(PERIOD)) };
         };
         let history = self.histories.entry(id).or_insert_with(|| History::new(replicas, now));
+        let wanted = Autoscale::of(&service.spec);
+        if wanted.as_ref().is_some_and(|wanted| wanted.is_together) {
+            let group = together::plan(state, service, &measurements, (history.watched_since(now), now));
+            if group.is_some() || replicas == 0 {
+                return Plan { groups: Vec::from_iter(group), recheck_at: None };
+            }
+        }
         let changed = service.canary.and_then(|canary| canary::judge(&input, canary)).or_else(|| {
-            let (count, why) = rule::decide(&input, &Autoscale::of(&service.spec)?, replicas, history)?;
+            let wanted = wanted.map(|wanted| Autoscale { min: wanted.min_awake(), ..wanted })?;
+            let (count, why) = rule::decide(&input, &wanted, replicas, history)?;
             // Not an update, which would overwrite the previous spec and begin a canary again.
             let mut scaled = (**service).clone();
             scaled.spec.mode = ServiceMode::Replicated { replicas: count };

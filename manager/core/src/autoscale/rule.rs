@@ -39,6 +39,11 @@ impl History {
         Self { began: now, last_look: now, needs: [(now, replicas)].into(), base: (now, replicas) }
     }
 
+    /// The time since which the planner has looked at the service without a pause.
+    pub fn watched_since(&self, now: Timestamp) -> Timestamp {
+        if now.since(self.last_look) > ABSENCE { now } else { self.began }
+    }
+
     /// Records a need, and returns the greatest one of the window.
     fn peak(&mut self, need: u64, window: Duration, now: Timestamp) -> u64 {
         self.needs.retain(|(at, earlier)| *earlier > need && now.since(*at) < window);

@@ -32,6 +32,9 @@ pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
     if spec.has_routes() || autoscale::has_any(labels) || CanaryRules::of(spec).is_some() {
         check_managers(state)?;
     }
+    if autoscale::Autoscale::of(spec).is_some_and(|wanted| wanted.is_together) && !state.supports(Feature::Previews) {
+        return Err("a manager runs a release in which services cannot sleep together: upgrade it first".into());
+    }
     if spec.has_routes() && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
         return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
     }

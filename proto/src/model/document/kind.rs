@@ -21,6 +21,7 @@ use crate::model::route::ingress::IngressRoutes;
 use crate::model::stack::Stack;
 use crate::model::stack::points::Points;
 use crate::model::stack::policy::Policy;
+use crate::model::stack::previews::Previews;
 use crate::model::stack::release::Release;
 use crate::model::way_in::{HostRecords, WayIn};
 
@@ -41,6 +42,7 @@ pub enum Kind {
     Pod,
     Points,
     Policy,
+    Previews,
     Problem,
     Release,
     Routes,
@@ -78,7 +80,7 @@ impl Stored for UndoOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
@@ -94,6 +96,7 @@ impl Kind {
         Self::Pod,
         Self::Points,
         Self::Policy,
+        Self::Previews,
         Self::Problem,
         Self::Release,
         Self::Routes,
@@ -130,6 +133,7 @@ impl Kind {
             Self::Images => "images.skep",
             Self::Points => "points.skep",
             Self::Policy => "policies.skep",
+            Self::Previews => "previews.skep",
             Self::Problem => "problems.skep",
             Self::Release => "releases.skep",
             Self::Routes => "routes.skep",
@@ -183,6 +187,7 @@ impl Document {
             Some(Kind::Images) => self.read::<LocalImages>().map(drop),
             Some(Kind::Points) => self.read::<Points>().map(drop),
             Some(Kind::Policy) => self.read::<Policy>().map(drop),
+            Some(Kind::Previews) => self.read::<Previews>().map(drop),
             Some(Kind::Problem) => self.read::<WorkloadProblem>().map(drop),
             Some(Kind::Routes) => self.read::<IngressRoutes>().map(drop),
             Some(Kind::Setting) => self.read::<ApiSetting>().map(drop),

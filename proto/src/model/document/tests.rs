@@ -46,6 +46,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Images => again::<crate::model::image_transfer::LocalImages>(&sample),
                 Kind::Points => again::<crate::model::stack::points::Points>(&sample),
                 Kind::Policy => again::<crate::model::stack::policy::Policy>(&sample),
+                Kind::Previews => again::<crate::model::stack::previews::Previews>(&sample),
                 Kind::Apply => again::<ApplyRecord>(&sample),
                 Kind::Certificate => again::<CertificateRecord>(&sample),
                 Kind::Claim => again::<ClaimRecord>(&sample),

@@ -3,6 +3,7 @@
 pub mod files;
 pub mod points;
 pub mod policy;
+pub mod previews;
 pub mod release;
 pub mod rights;
 pub mod storage;

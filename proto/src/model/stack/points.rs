@@ -105,9 +105,19 @@ pub struct Job {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Work {
-    Backup { target: String, is_scheduled: bool },
+    Backup {
+        target: String,
+        is_scheduled: bool,
+    },
     Restore(Restore),
-    Remove { target: String, point: String },
+    Remove {
+        target: String,
+        point: String,
+    },
+    /// Gives a new preview the volumes of this stack. Stored since cluster version 17.
+    Copy {
+        from: String,
+    },
 }
 
 /// A point of another stack makes this one a copy of it.
@@ -214,6 +224,25 @@ impl Points {
 }
 
 impl Job {
+    /// What it does now, for people.
+    pub fn activity(&self) -> String {
+        if let Some(obstacle) = self.obstacle() {
+            return obstacle;
+        }
+        match (self.stage, &self.work) {
+            (Stage::Preparing, Work::Backup { .. }) => "a backup waits until no release or move is in progress",
+            (Stage::Preparing, Work::Restore(_)) => "reading the backup",
+            (Stage::Preparing, Work::Remove { .. }) => "removing a backup",
+            (_, Work::Copy { .. }) => "copying the data of another stack",
+            (Stage::Saving, _) => "saving a backup",
+            (Stage::Fetching, _) => "fetching the backup beside the present data",
+            (Stage::Replacing, _) => "stopping the services, and replacing the data",
+            (Stage::Starting, _) => "creating the services",
+            (Stage::Ending | Stage::Ended, _) => "ending",
+        }
+        .to_owned()
+    }
+
     /// Why it makes no progress, and what to do.
     pub fn obstacle(&self) -> Option<String> {
         if self.stage != Stage::Replacing {

@@ -4,5 +4,5 @@ use std::collections::BTreeMap;
 
 use crate::model::repository::Confidential;
 
-/// By name. Only deployments from git read them; no API returns a value.
+/// By name.
 pub type Variables = BTreeMap<String, Confidential>;

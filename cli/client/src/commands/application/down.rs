@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::Args;
 use http::Method;
+use skep_proto::model::stack::previews::project_of;
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::text::printable;
 use skep_stack::inventory::Listed;
@@ -19,7 +20,7 @@ use crate::terminal;
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
 
-/// Remove the application; its data stays unless you add --volumes
+/// Remove the application; its data stays unless you add --volumes, or it is a preview
 #[derive(Debug, Args)]
 pub struct DownFlags {
     #[command(flatten)]
@@ -33,6 +34,10 @@ pub struct DownFlags {
 }
 
 pub async fn run(flags: DownFlags, client: &Client) -> anyhow::Result<()> {
+    let name = flags.stack.clone().get()?;
+    if project_of(&name).is_some() && super::previews::remove(client, &name).await? {
+        return Ok(());
+    }
     let name = flags.stack.for_change(client).await?;
     let route = format!("/skep/stacks/{}/storage", encode(&name));
     let is_own = |one: &Storage| {

@@ -2,6 +2,7 @@
 
 mod down;
 mod init;
+mod previews;
 mod status;
 mod variables;
 
@@ -28,6 +29,7 @@ pub enum Verb {
     Rollback(Box<stack::RollbackFlags>),
     /// Print the application's address, and open it in a browser
     Open(StackName),
+    Preview(previews::PreviewCommand),
     Down(down::DownFlags),
 }
 
@@ -40,6 +42,7 @@ pub async fn run(verb: Verb, connection: &Connection) -> anyhow::Result<ExitCode
         Verb::Env(command) => variables::run(command, &client()?).await?,
         Verb::Rollback(flags) => stack::roll_back(*flags, &client()?).await?,
         Verb::Open(stack) => open(&stack.get()?, &client()?).await?,
+        Verb::Preview(command) => previews::run(command, &client()?).await?,
         Verb::Down(flags) => down::run(flags, &client()?).await?,
     }
     Ok(ExitCode::SUCCESS)

@@ -59,6 +59,13 @@ pub async fn run(client: &Client, stack: &mut Stack, is_quiet: bool) -> anyhow::
     Ok(())
 }
 
+/// An environment builds its images under names of its own, so that production's tags keep their meaning.
+pub fn keep_apart(stack: &mut Stack) {
+    if stack.kept.as_ref().is_some_and(|sources| sources.environment.is_some()) {
+        stack.use_default_image_names(|build| missing_source(build).is_none());
+    }
+}
+
 /// The note of a plan for which nothing was built.
 pub fn not_compared(stack: &Stack) -> Option<String> {
     let is_built =

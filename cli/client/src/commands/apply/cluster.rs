@@ -99,6 +99,12 @@ pub async fn values(client: &Client, stack: &str) -> anyhow::Result<Values> {
     }
 }
 
+/// Returns notes.
+pub async fn open_preview(client: &Client, stack: &str) -> anyhow::Result<Vec<String>> {
+    let answer = client.call(Method::POST, &path(stack, "preview"), None).await.map_err(explained)?;
+    serde_json::from_slice(&answer).context("the daemon's answer has an unexpected form")
+}
+
 pub async fn amendment(client: &Client, stack: &str) -> anyhow::Result<Amendment> {
     get(client, &path(stack, "amendment")).await
 }

@@ -60,12 +60,16 @@ fn options(flags: &ApplyFlags) -> ApplyOptions {
 
 /// Plans first, so that nothing is built for a commit that is refused. `None` if the commit is held.
 async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyhow::Result<Option<(Request, Stack)>> {
-    let Order { stack: name, commit, files, no_build, flags, is_requested, vault, held } = order;
-    let mut inputs = InputFlags::of_repository(name.clone(), files.into_iter().map(PathBuf::from).collect(), vault);
+    let Order { stack: name, environment, commit, files, no_build, flags, is_requested, vault, held } = order;
+    let mut inputs =
+        InputFlags::of_repository((&name, &environment), files.into_iter().map(PathBuf::from).collect(), vault);
     (inputs.import, inputs.pull) = (flags.import, flags.pull);
     let (mut stack, last) = super::read(&inputs, client, options.how(), Some(options)).await?;
     report(Report::Warnings(stack.warnings.clone()));
     check_mounts(&mut stack)?;
+    if !no_build {
+        super::builds::keep_apart(&mut stack);
+    }
     stack.checkout.iter_mut().for_each(|checkout| checkout.is_pushed = !is_requested);
     let sent = FileFlags { send_files: flags.send_files, keep_data: flags.keep_data, keep_files: flags.keep_files };
     let source = format!("commit {} by {}: {}", commit.short_id(), commit.author, commit.subject);

@@ -12,6 +12,7 @@ use skep_manifest::compose::variables::EnvFile;
 use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
 use skep_plan::sources::{Environment, Sources};
+use skep_proto::text::matches;
 use skep_stack::sealed::{Vault, is_encrypted};
 use skep_stack::settings::Values;
 
@@ -166,8 +167,19 @@ impl InputFlags {
         Self { file, stack: Some(stack), is_swarm: true, ..Self::default() }
     }
 
-    pub fn of_repository(stack: String, file: Vec<PathBuf>, vault: Vault) -> Self {
-        Self { file, stack: Some(stack), vault: Some(vault), ..Self::default() }
+    /// `environment` is empty for production.
+    pub fn of_repository((stack, environment): (&str, &str), file: Vec<PathBuf>, vault: Vault) -> Self {
+        let (stack, environment) = match stack.strip_suffix(&format!("-{environment}")) {
+            Some(project) if !environment.is_empty() => (project, Some(environment.to_owned())),
+            Some(_) | None => (stack, None),
+        };
+        let (stack, environment) = (Some(stack.to_owned()), EnvironmentFlag { environment });
+        Self { file, stack, environment, vault: Some(vault), ..Self::default() }
+    }
+
+    /// No node has the files of a repository.
+    pub(super) fn is_of_repository(&self) -> bool {
+        self.vault.is_some()
     }
 
     /// The project in the current directory.
@@ -187,9 +199,9 @@ impl InputFlags {
 
     /// `compose.staging.yaml` beside the first file.
     fn own_file(&self, files: &[PathBuf]) -> Option<PathBuf> {
-        let (name, first) = (self.environment.name()?, files.first()?);
+        let (environment, first) = (self.environment.own()?, files.first()?);
         let directory = if first.is_dir() { first } else { first.parent()? };
-        compose_file(directory, &format!(".{name}"))
+        compose_file(directory, &format!(".{}", environment.suffix()))
     }
 
     /// The named files, or else those of the project in the current directory.
@@ -425,30 +437,6 @@ fn rank(path: &Path) -> u8 {
         "compose.override" | "docker-compose.override" => 1,
         _ => 2,
     }
-}
-
-/// Whether a name matches a pattern of `*` and `?`. Takes time proportional to the product of their lengths at most.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    let (mut p, mut n, mut star) = (0, 0, None);
-    while n < name.len() {
-        match pattern.get(p) {
-            Some(b'*') => {
-                star = Some((p, n));
-                p += 1;
-            }
-            Some(c) if *c == b'?' || *c == name[n] => {
-                p += 1;
-                n += 1;
-            }
-            _ => {
-                let Some((at, from)) = star else { return false };
-                star = Some((at, from + 1));
-                p = at + 1;
-                n = from + 1;
-            }
-        }
-    }
-    pattern[p..].iter().all(|c| *c == b'*')
 }
 
 #[cfg(test)]

@@ -233,8 +233,15 @@ async fn read(
     applying: Option<&ApplyOptions>,
 ) -> anyhow::Result<(Stack, Option<Revision>)> {
     let mut given = inputs.gather()?;
-    let mut last = Ok(None);
+    let (mut last, mut notes) = (Ok(None), Vec::new());
     if let Some(name) = Some(given.open()).filter(|opened| opened.is_named).map(|opened| opened.name) {
+        if inputs.environment.is_preview() {
+            let is_own = given.production(&name).as_deref() == skep_proto::model::stack::previews::project_of(&name);
+            ensure!(is_own, "a project with `-pr-` in its name cannot have previews: name it with --stack");
+            if applying.is_some() {
+                notes = cluster::open_preview(client, &name).await?;
+            }
+        }
         let found = tokio::try_join!(last_revision(client, &name, applying), cluster::values(client, &name));
         last = found.map(|(last, values)| {
             given.complete(values, last.as_ref().and_then(|last| last.wanted.sources.as_deref()));
@@ -257,12 +264,13 @@ async fn read(
         stack.select(&inputs.service).map_err(|why| anyhow::anyhow!("--service: {why}"))?;
     }
     checkout::inspect(&mut stack, client, &inputs.import)?;
-    if let Some(production) = given.production(&stack.name) {
+    if let (Some(production), false) = (given.production(&stack.name), inputs.is_of_repository()) {
         checkout::keep_apart(&mut stack, &production, client).await?;
     }
     for service in stack.parts.services.iter().filter(|service| inputs.pull && service.build.is_none()) {
         stack.parts.directives.pulls.insert(service.spec.annotations.name.clone(), Pull::Now);
     }
+    stack.warnings.extend(notes);
     stack.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     Ok((stack, last?))
 }
@@ -291,6 +299,7 @@ async fn build_and_apply(
         may_drop(&dropped, command.how.output == Output::Text && !command.watch && crate::terminal::can_ask())?;
     }
     if !command.no_build {
+        builds::keep_apart(&mut stack);
         builds::run(client, &mut stack, command.how.quiet).await?;
     }
     let request = Request::of(&stack, source, last.as_ref());

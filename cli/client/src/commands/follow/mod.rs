@@ -17,6 +17,7 @@ use skep_stack::follow::{FollowOption, FollowRequest, Followed, Following};
 
 use self::retry::DeployFlags;
 use super::apply::cluster::explained;
+use super::project::EnvironmentFlag;
 use crate::client::{Client, encode, is_not_found};
 use crate::output::advise;
 
@@ -58,6 +59,8 @@ pub struct FollowFlags {
     stack: String,
     /// The repository: https://HOST/PATH or git@HOST:PATH; like each option, it stays as it is unless it is given
     url: Option<String>,
+    #[command(flatten)]
+    environment: EnvironmentFlag,
     /// The branch or tag [default: the repository's default]
     #[arg(long)]
     branch: Option<String>,
@@ -125,7 +128,7 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
             file.map(|file| std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display())));
         text.transpose().map(Option::unwrap_or_default)
     };
-    let stack = &flags.stack;
+    let stack = &flags.environment.own().map_or_else(|| flags.stack.clone(), |own| own.stack(&flags.stack));
     let is_followed = list(client).await?.iter().any(|one| one.stack == *stack);
     ensure!(is_followed || flags.url.is_some(), "the stack {stack} follows no repository yet: name one");
     let keep = if is_followed { flags.not_given() } else { Vec::new() };
@@ -148,6 +151,7 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
         known_hosts: read(flags.known_hosts)?,
         ssh_key: read(flags.ssh_key)?,
         no_build: flags.no_build.unwrap_or_default(),
+        environment: flags.environment.name().unwrap_or_default().to_owned(),
         keep,
         settings: flags.deploy.settings()?,
         flags: Some(flags.deploy.once()?).filter(|once| *once != ApplyFlags::default()),

@@ -100,7 +100,8 @@ pub async fn back_up(BackupFlags { stack, job }: BackupFlags, client: &Client) -
         return cancel(client, &stack).await;
     }
     if !job.detach && client.get::<Exposure>(&route(&stack)).await?.points.running().is_some() {
-        wait(client, &route(&stack), &stack, |exposure: &Exposure| exposure.points.running().map(activity)).await?;
+        wait(client, &route(&stack), &stack, |exposure: &Exposure| exposure.points.running().map(Job::activity))
+            .await?;
     }
     let work = Work::Backup { target: job.target.unwrap_or_default(), is_scheduled: false };
     let ended =
@@ -248,23 +249,6 @@ async fn find_snapshots(client: &Client, stack: &str, name: &str) -> anyhow::Res
     Ok((Restore { point: last.name.clone(), snapshots, ..Restore::default() }, what))
 }
 
-pub fn activity(job: &Job) -> String {
-    if let Some(obstacle) = job.obstacle() {
-        return obstacle;
-    }
-    match (job.stage, &job.work) {
-        (Stage::Preparing, Work::Backup { .. }) => "a backup waits until no release or move is in progress",
-        (Stage::Preparing, Work::Restore(_)) => "reading the backup",
-        (Stage::Preparing, Work::Remove { .. }) => "removing a backup",
-        (Stage::Saving, _) => "saving a backup",
-        (Stage::Fetching, _) => "fetching the backup beside the present data",
-        (Stage::Replacing, _) => "stopping the services, and replacing the data",
-        (Stage::Starting, _) => "creating the services",
-        (Stage::Ending | Stage::Ended, _) => "ending",
-    }
-    .to_owned()
-}
-
 /// The points of a stack, or of all for an empty name, each with the size of all its parts.
 async fn fetch(client: &Client, stack: &str, target: Option<&str>) -> anyhow::Result<BackupList> {
     let mut list: BackupList = client
@@ -301,7 +285,7 @@ async fn run(client: &Client, stack: &str, work: &Work, detach: bool) -> anyhow:
         return Ok(None);
     }
     let exposure = wait(client, &route(stack), stack, |exposure: &Exposure| {
-        exposure.points.running().filter(|job| job.number == number).map(activity)
+        exposure.points.running().filter(|job| job.number == number).map(Job::activity)
     })
     .await?;
     let job = exposure
@@ -321,7 +305,7 @@ async fn run(client: &Client, stack: &str, work: &Work, detach: bool) -> anyhow:
 async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
     client.call(Method::DELETE, &format!("{}/job", route(stack)), None).await?;
     wait(client, &route(stack), stack, |exposure: &Exposure| {
-        exposure.points.running().filter(|job| job.stage == Stage::Ending).map(activity)
+        exposure.points.running().filter(|job| job.stage == Stage::Ending).map(Job::activity)
     })
     .await?;
     println!("{stack}");

@@ -9,13 +9,13 @@ use skep_backend::exposure::{Exposed, Exposure, IfNodeDies, OBJECTS, Obstacle};
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::{BackupHistory, TargetSummary};
 use skep_proto::model::protection::Protection;
-use skep_proto::model::stack::points::Work;
+use skep_proto::model::stack::points::{Job, Work};
 use skep_proto::model::stack::policy::{OPTIONS, Policy};
 use skep_proto::text::printable;
 use skep_proto::units::format_duration;
 use tokio::time::Instant;
 
-use super::{points, route, wait};
+use super::{route, wait};
 use crate::client::{Client, encode};
 use crate::commands::project::StackName;
 use crate::commands::volume::status::time;
@@ -172,7 +172,7 @@ async fn until_in_force(client: &Client, stack: &str) -> anyhow::Result<Exposure
             exposure.data.iter().find(|one| one.obstacle == Some(Obstacle::Copying)).and_then(Exposed::explanation);
         let is_due =
             wants_backups(exposure) && exposure.points.history.scheduled_since.0 == 0 && began.elapsed() < SETTLE.1;
-        if let Some(text) = copying.or_else(|| exposure.points.running().map(points::activity)) {
+        if let Some(text) = copying.or_else(|| exposure.points.running().map(Job::activity)) {
             quiet_since = Instant::now();
             return Some(text);
         }
@@ -252,7 +252,7 @@ fn remarks(exposure: &Exposure) -> Vec<String> {
             .iter()
             .map(|failure| format!("The backup of {} has FAILED: {}", time(failure.at), failure.reason)),
     );
-    lines.extend(points.running().map(|job| format!("In progress: {}.", points::activity(job))));
+    lines.extend(points.running().map(|job| format!("In progress: {}.", job.activity())));
     let restore = points.job.iter().filter(|job| matches!(job.work, Work::Restore(_)));
     lines.extend(restore.filter_map(|job| Some(format!("The last restore has FAILED: {}", job.error.as_ref()?))));
     lines

@@ -1,0 +1,134 @@
+//! The leader's loop that ends previews at their age, and removes all that they have.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skep_backend::ControlError;
+use skep_backend::state::ClusterState;
+use skep_operations::Backend;
+use skep_proto::model::Version;
+use skep_proto::model::document::Kind;
+use skep_proto::model::route::closed::ClosedRoute;
+use skep_proto::model::stack::previews::Previews;
+use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
+use skep_proto::text::clip;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::places;
+use crate::{StackError, Stacks, inventory};
+
+/// Between two attempts. Containers stop within seconds, and a lost node may stay away for days.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+
+/// The removals of one leader, by stack. They stop when this is dropped, and the next leader repeats them.
+#[derive(Default)]
+pub struct Removals(BTreeMap<String, AbortOnDropHandle<()>>);
+
+impl Removals {
+    pub fn look(&mut self, backend: &Backend, state: &dyn ClusterState) {
+        self.0.retain(|_, task| !task.is_finished());
+        for document in state.documents(&Kind::Previews.prefix()) {
+            // One that cannot be read is a finding.
+            let Ok(mut previews) = document.read::<Previews>() else { continue };
+            places::expire(&mut previews, state.now());
+            for (stack, _) in previews.stacks.into_iter().filter(|(_, preview)| preview.is_ending) {
+                let removal = finish(backend.clone(), document.namespace().to_owned(), stack.clone());
+                self.0.entry(stack).or_insert_with(|| AbortOnDropHandle::new(skep_io::task::spawn(removal)));
+            }
+        }
+    }
+}
+
+async fn finish(backend: Backend, project: String, stack: String) {
+    let mut pause = PAUSES.0;
+    while let Err(error) = attempt(&backend, &project, &stack).await {
+        let why = clip(&error.to_string()).to_owned();
+        let record = async { super::update(&*backend.control()?, &stack, |one| one.remains = Some(why.clone())).await };
+        if let Err(error) = record.await {
+            tracing::info!(stack, %error, "the removal of a preview is repeated");
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(PAUSES.1);
+    }
+}
+
+async fn attempt(backend: &Backend, project: &str, stack: &str) -> Result<(), StackError> {
+    let control = &*backend.control()?;
+    let now = control.current_state().await?.now();
+    // A deployment may have renewed it since the look.
+    let expire = |previews: &mut Previews| {
+        places::expire(previews, now);
+        Ok(())
+    };
+    let preview = super::change(control, project, expire).await?.stacks.remove(stack);
+    let Some(preview) = preview.filter(|preview| preview.is_ending) else { return Ok(()) };
+    remove_documents(backend, stack, &[Kind::Follow]).await?;
+    remove_objects(backend, stack).await?;
+    let state = control.current_state().await?;
+    if state.points(stack)?.running().is_some() {
+        return Err(super::refused("its data is still being copied".to_owned()));
+    }
+    for listed in inventory::list(&*state, stack)?.iter().filter(|listed| !listed.is_shared) {
+        inventory::remove(backend, stack, listed.storage.key()).await?;
+    }
+    for name in preview.copied {
+        let kind = StorageKind::Volume(name.clone());
+        let copy = Storage { name, kind, origin: Origin::Containers, mounts: [].into(), is_replaced: false };
+        inventory::delete(backend, &*control.current_state().await?, &copy).await?;
+    }
+    remove_documents(backend, stack, &[Kind::Follow, Kind::Undo, Kind::Release, Kind::Points, Kind::Stack]).await?;
+    let forget = |previews: &mut Previews| {
+        previews.stacks.remove(stack);
+        Ok(())
+    };
+    if !super::change(control, project, forget).await?.waiting.is_empty() {
+        or_gone(crate::follow::wake(control, project).await)?;
+    }
+    Ok(())
+}
+
+/// Its services, secrets, configs, networks and closed paths.
+async fn remove_objects(backend: &Backend, stack: &str) -> Result<(), StackError> {
+    let control = backend.control()?;
+    Stacks::new(backend.clone())?.cancel(stack).await?;
+    for service in control.current_state().await?.services().iter().filter(|one| one.spec.annotations.is_of(stack)) {
+        or_gone(control.remove_service(&service.id.to_string()).await)?;
+    }
+    let state = control.current_state().await?;
+    if state.services_being_removed().iter().any(|one| one.spec.annotations.is_of(stack)) {
+        return Err(super::refused("its containers have not stopped yet".to_owned()));
+    }
+    for secret in state.secrets().iter().filter(|one| one.spec.annotations.is_of(stack)) {
+        or_gone(control.remove_secret(&secret.id.to_string()).await)?;
+    }
+    for config in state.configs().iter().filter(|one| one.spec.annotations.is_of(stack)) {
+        or_gone(control.remove_config(&config.id.to_string()).await)?;
+    }
+    for network in state.networks().iter().filter(|one| one.spec.annotations.is_of(stack)) {
+        or_gone(control.remove_network(&network.id.to_string()).await)?;
+    }
+    for document in state.documents(&Kind::ClosedRoute.prefix()) {
+        if document.read::<ClosedRoute>().is_ok_and(|closed| closed.stack == stack) {
+            or_gone(control.remove_document(document.id, Version(0)).await)?;
+        }
+    }
+    Ok(())
+}
+
+async fn remove_documents(backend: &Backend, stack: &str, kinds: &[Kind]) -> Result<(), ControlError> {
+    let control = backend.control()?;
+    let state = control.current_state().await?;
+    for document in Vec::from_iter(kinds.iter().flat_map(|kind| state.documents(&kind.path(stack, "")))) {
+        or_gone(control.remove_document(document.id, Version(0)).await)?;
+    }
+    Ok(())
+}
+
+/// A client may remove the same objects.
+fn or_gone(result: Result<(), ControlError>) -> Result<(), ControlError> {
+    match result {
+        Err(ControlError::NotFound { .. }) => Ok(()),
+        result => result,
+    }
+}
