@@ -9,6 +9,7 @@ mod login;
 mod logs;
 mod page;
 pub mod stack;
+mod stack_actions;
 pub mod storage;
 pub mod terminal;
 
@@ -38,6 +39,8 @@ pub(crate) fn pages() -> Router<App> {
         .route("/term.js", get(assets::terminal))
         .route("/stacks/{name}", get(stack::show))
         .route("/stacks/{name}/rollback/{number}", get(stack::rollback).post(stack::rollback))
+        .route("/stacks/{name}/do", post(stack_actions::perform))
+        .route("/stacks/{name}/backups", get(stack_actions::backups))
         .route("/storage", get(storage::show))
         .route("/doctor", get(page::doctor))
         .route("/metrics", get(api::metrics_of_app))

@@ -14,12 +14,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_agent::gateway::Gateway;
+use skep_engine::history::History;
 use skep_engine::runtime::detached_cgroup;
 use skep_gateway::client::Client;
-use skep_proto::model::TaskId;
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::NetworkView;
+use skep_proto::model::{NodeId, TaskId};
 
 use crate::config::Config;
 use crate::network::ClusterNetwork;
@@ -36,6 +38,9 @@ pub(crate) struct NodeGateway {
     ports: Vec<u16>,
     logs: bool,
     rotation: Option<tokio::task::JoinHandle<io::Result<()>>>,
+    /// Where the answers are counted, for this node.
+    history: Option<(Arc<History>, NodeId)>,
+    orders: GatewayOrders,
 }
 
 impl NodeGateway {
@@ -47,7 +52,27 @@ impl NodeGateway {
         let spawn =
             move |socket| spawn(&logs, detached_cgroup::create(&cgroup_parent).map_err(io::Error::other)?, socket);
         let client = Client::new(dir.clone(), program.unwrap_or_default(), Box::new(spawn));
-        Self { client, network, dir, ports: Vec::new(), logs: false, rotation: None }
+        Self {
+            client,
+            network,
+            dir,
+            ports: Vec::new(),
+            logs: false,
+            rotation: None,
+            history: None,
+            orders: GatewayOrders::default(),
+        }
+    }
+
+    pub fn counting_in(self, history: Option<Arc<History>>, node: NodeId) -> Self {
+        Self { history: history.map(|history| (history, node)), ..self }
+    }
+
+    fn count(&self, usage: &RouteUsage) {
+        if let Some(((history, node), service)) = self.history.as_ref().zip(self.orders.services.get(&usage.service)) {
+            let stack = service.labels.get(STACK_LABEL).cloned().unwrap_or_default();
+            history.record_requests((node.to_string(), stack, service.name.clone()), &usage.counts);
+        }
     }
 }
 
@@ -63,6 +88,7 @@ impl Gateway for NodeGateway {
             self.network.layer().open_ports(ports).await;
         }
         self.logs = orders.settings.as_ref().is_some_and(|settings| settings.access_log);
+        self.orders.clone_from(orders);
         applied
     }
 
@@ -72,6 +98,7 @@ impl Gateway for NodeGateway {
 
     async fn next(&mut self) -> Option<Vec<RouteUsage>> {
         let news = self.client.next().await;
+        news.iter().flatten().for_each(|usage| self.count(usage));
         let log = self.dir.join(ACCESS_LOG);
         if self.logs
             && self.rotation.as_ref().is_none_or(|last| last.is_finished())

@@ -83,10 +83,11 @@ impl Host for NodeServices {
     }
 
     fn agent_parts(&self, node: NodeId, description: NodeDescription, files: Files) -> AgentParts {
+        let gateway = crate::gateway::NodeGateway::new(&self.config, self.network.clone());
         AgentParts {
             executor: self.executor(node, description, files),
             network: self.network.clone(),
-            gateway: Box::new(crate::gateway::NodeGateway::new(&self.config, self.network.clone())),
+            gateway: Box::new(gateway.counting_in(self.containers.history().ok(), node)),
             streams: self.streams(),
             volumes: Arc::new(self.copies.volumes.clone()),
             copies: Arc::new(self.copies.clone()),

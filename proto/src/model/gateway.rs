@@ -84,7 +84,7 @@ pub struct NodeGateway {
 pub struct RoutedService {
     pub id: ServiceId,
     pub name: String,
-    /// Those that define its routes.
+    /// Those that define its routes, and that of its stack.
     pub labels: Labels,
     /// The content of the secrets that they name.
     pub secrets: BTreeMap<String, Confidential>,

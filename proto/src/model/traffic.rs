@@ -129,6 +129,16 @@ impl Counts {
     pub fn failures(&self) -> u64 {
         self.responses.get(4).copied().unwrap_or(0)
     }
+
+    /// The milliseconds within which 95 % were answered; `None` if that is more than the last of the [`BOUNDS`].
+    pub fn usual_latency(&self) -> Option<u64> {
+        let (requests, mut slower) = (self.requests(), self.requests());
+        let bucket = self.latencies.iter().position(|count| {
+            slower = slower.saturating_sub(*count);
+            slower <= requests / 20
+        });
+        BOUNDS.get(bucket?).copied()
+    }
 }
 
 impl RouteTraffic {
@@ -146,15 +156,10 @@ impl RouteTraffic {
         if requests == 0 {
             return ["0".into(), "-".into(), "-".into()];
         }
-        let mut slower = requests;
-        let bucket = self.recent.latencies.iter().position(|count| {
-            slower = slower.saturating_sub(*count);
-            slower <= requests / 20
-        });
         [
             format!("{:.1}", requests as f64 * 1000.0 / self.recent_millis.max(1000) as f64),
             format!("{:.1} %", self.recent.failures() as f64 * 100.0 / requests as f64),
-            bucket.and_then(|at| BOUNDS.get(at)).map_or("over 10 s".into(), |bound| format!("under {bound} ms")),
+            self.recent.usual_latency().map_or("over 10 s".into(), |bound| format!("under {bound} ms")),
         ]
     }
 }

@@ -1,4 +1,4 @@
-//! What services used on this node: a line for each step, in a file for each day since the Unix epoch.
+//! What services used on this node, and what its gateway answered for them: a line for each step, in a file for each day since the Unix epoch.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,11 +8,15 @@ use serde::{Deserialize, Serialize};
 use skep_proto::model::Timestamp;
 use skep_proto::model::history::{HistoryQuery, LOAD_STEP_SECONDS, LoadHistory, MAX_LOAD_POINTS, Origin, StepLoad};
 use skep_proto::model::load::LoadPoint;
+use skep_proto::model::traffic::Counts;
 
 use super::{History, json_lines, lock, number_of, paths_in};
 
 const DAY: u64 = 86_400;
 const SECOND: u64 = 1_000_000_000;
+
+/// The node's id, the stack and the service.
+pub type Key = (String, String, String);
 
 /// The sums of the current step.
 #[derive(Default)]
@@ -20,12 +24,12 @@ pub struct Step {
     /// Its beginning, in seconds.
     at: u64,
     samples: u64,
-    /// By the node's id, stack and service.
-    sums: BTreeMap<(String, String, String), StepLoad>,
+    sums: BTreeMap<Key, StepLoad>,
+    requests: BTreeMap<Key, Counts>,
 }
 
 /// One step.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Stored {
     at: u64,
@@ -33,20 +37,33 @@ struct Stored {
     node_id: String,
     /// Stack, name, and the fields of [`StepLoad`].
     services: Vec<(String, String, u64, u64, u64)>,
+    /// Stack, name, and the answers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    requests: Vec<(String, String, Counts)>,
 }
 
 impl Step {
     fn stored(&self) -> Vec<Stored> {
-        let mut nodes = BTreeMap::<&String, Vec<_>>::new();
+        let mut nodes = BTreeMap::<&String, Stored>::new();
         for ((node, stack, service), sum) in &self.sums {
             let StepLoad { cpu, memory, peak_memory } = sum.mean(self.samples);
-            nodes.entry(node).or_default().push((stack.clone(), service.clone(), cpu, memory, peak_memory));
+            nodes.entry(node).or_default().services.push((stack.clone(), service.clone(), cpu, memory, peak_memory));
         }
-        nodes.into_iter().map(|(node, services)| Stored { at: self.at, node_id: node.clone(), services }).collect()
+        for ((node, stack, service), counts) in &self.requests {
+            nodes.entry(node).or_default().requests.push((stack.clone(), service.clone(), counts.clone()));
+        }
+        nodes.into_iter().map(|(node, stored)| Stored { at: self.at, node_id: node.clone(), ..stored }).collect()
     }
 }
 
 impl History {
+    /// Adds answers of the gateway to the next measurement. It never waits for the disk.
+    pub fn record_requests(&self, key: Key, counts: &Counts) {
+        if !self.limits.keep.is_zero() && counts.requests() > 0 {
+            lock(&self.answered).entry(key).or_default().add(counts);
+        }
+    }
+
     /// Adds one measurement of all running containers of tasks. The first one of a step writes the step before it.
     pub fn record_load(&self, now: Timestamp, points: Vec<(Origin, LoadPoint)>) -> io::Result<()> {
         if self.limits.keep.is_zero() {
@@ -59,6 +76,9 @@ impl History {
             std::mem::replace(&mut *step, Step { at, ..Step::default() }).stored()
         };
         step.samples += 1;
+        for (key, counts) in std::mem::take(&mut *lock(&self.answered)) {
+            step.requests.entry(key).or_default().add(&counts);
+        }
         for (origin, point) in points {
             let load = StepLoad { cpu: point.cpu.into(), memory: point.memory, peak_memory: point.memory };
             step.sums.entry((origin.node_id, origin.stack, origin.service)).or_default().add(load);
@@ -91,6 +111,12 @@ impl History {
                     })
                     .add(StepLoad { cpu, memory, peak_memory });
                 }
+            }
+            for (_, service, counts) in stored.requests.into_iter().filter(|one| query.selects_service(&one.0, &one.1))
+            {
+                let series = history.requests.entry(service).or_default();
+                points += usize::from(!series.contains_key(&step_of(stored.at, length)));
+                series.entry(step_of(stored.at, length)).or_default().add(&counts);
             }
         };
         let current = lock(&self.step).stored();

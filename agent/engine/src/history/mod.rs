@@ -17,6 +17,7 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use skep_proto::model::ContainerId;
 use skep_proto::model::history::Origin;
+use skep_proto::model::traffic::Counts;
 use tokio::sync::Semaphore;
 
 pub use self::archiver::{Archiver, Pace};
@@ -86,6 +88,8 @@ pub struct History {
     /// Held while a file of failures changes.
     failure_files: Mutex<()>,
     step: Mutex<load::Step>,
+    /// The requests since the last measurement.
+    answered: Mutex<BTreeMap<load::Key, Counts>>,
     searches: Arc<Semaphore>,
 }
 
@@ -98,6 +102,7 @@ impl History {
             catalog: Mutex::default(),
             failure_files: Mutex::default(),
             step: Mutex::default(),
+            answered: Mutex::default(),
             searches: Arc::new(Semaphore::new(MAX_SEARCHES)),
         }
     }

@@ -322,3 +322,23 @@ fn load_is_kept_in_steps_for_a_week() {
     node.history.expire_load(Timestamp(8 * DAY)).unwrap();
     assert_eq!(series(0), []);
 }
+
+#[test]
+fn requests_are_summed_for_each_step_also_on_a_node_without_tasks() {
+    let mut node = Node::new(Limits::default());
+    let Origin { node_id, stack, service, .. } = origin("web", 1);
+    for (seconds, status) in [(0, 200), (10, 503), (300, 200), (600, 200)] {
+        let mut counts = skep_proto::model::traffic::Counts::default();
+        counts.count(status, Duration::from_millis(20));
+        node.history.record_requests((node_id.clone(), stack.clone(), service.clone()), &counts);
+        node.history.record_load(Timestamp(seconds * 1000), Vec::new()).unwrap();
+    }
+    node.restart();
+    let series = |query: HistoryQuery| {
+        let found = node.history.load(&query, Timestamp(DAY)).unwrap().requests.into_values().flatten();
+        Vec::from_iter(found.map(|(at, counts)| (at, counts.requests(), counts.failures())))
+    };
+    assert_eq!(series(all()), [(0, 2, 1), (300, 1, 0)]);
+    assert_eq!(series(HistoryQuery { step_seconds: 1200, ..all() }), [(0, 3, 1)]);
+    assert_eq!(series(HistoryQuery { stacks: vec!["other".into()], ..all() }), []);
+}

@@ -10,6 +10,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
 use http::{HeaderMap, Method, StatusCode};
+use maud::PreEscaped;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::Audience;
 use skep_operations::Backend;
@@ -17,7 +18,7 @@ use skep_plan::{How, Prune};
 use skep_proto::model::history::HistoryQuery;
 use skep_proto::model::role::Role;
 use skep_proto::model::{Timestamp, Version};
-use skep_stack::{Request, StackError, Stacks, is_stack_name};
+use skep_stack::{Request, StackError, Stacks, is_stack_name, previews, settings};
 
 use super::apply::{Refused, apply_if_seen};
 use super::page::respond_once;
@@ -68,6 +69,8 @@ pub async fn show(
     let is_known = created.is_some()
         || snapshot.overview.follows.iter().any(|(stack, ..)| *stack == past.stack)
         || past.window.choice.hours.is_some()
+        || snapshot.overview.previews.contains(&past.stack)
+        || snapshot.overview.exposures.iter().any(|one| one.stack == past.stack && one.points.job.is_some())
         || !past.logs.as_ref().is_ok_and(|logs| logs.lines.is_empty());
     if !is_known {
         let text = format!("There is no stack {}.", past.stack);
@@ -75,7 +78,9 @@ pub async fn show(
     }
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &loads };
-    respond_once(&headers, &view::shell(&cx, &past.stack, true, &stack::page(&cx, &past)))
+    let page = view::shell(&cx, &past.stack, true, &stack::page(&cx, &past)).0;
+    let note = app.take_note(&session).map(|note| messages::note(&note).0).unwrap_or_default();
+    respond_once(&headers, &PreEscaped(page.replacen(view::NOTE, &note, 1)))
 }
 
 impl App {
@@ -110,7 +115,14 @@ async fn gather(backend: &Backend, stack: String, window: Window, audience: Audi
         tokio::time::timeout(LEADER_TIMEOUT, async { Stacks::new(backend.clone())?.revisions(&stack).await });
     let (revisions, failures, load, logs) =
         tokio::join!(revisions, backend.failures(&all), backend.load_history(&stepped), logs(backend, &stack, &window));
+    let state = || Ok::<_, StackError>(backend.control()?.state());
+    let variables = match audience {
+        Audience::Admins => state().and_then(|state| settings::variables(&*state, &stack)),
+        Audience::Viewers => Ok(Default::default()),
+    };
     let mut past = Past {
+        variables: variables.map_err(|error| error.to_string()),
+        previews: state().and_then(|state| previews::list(&*state, &stack)).map_err(|error| error.to_string()),
         revisions: revisions.map_or(Err("The cluster has no leader.".into()), |all| all.map_err(|e| e.to_string())),
         failures: failures.map_err(|error| error.to_string()),
         load: load.map_err(|error| error.to_string()),

@@ -63,6 +63,11 @@ pub fn task_name(task: &Task) -> String {
     if task.slot == 0 { task.service_name.clone() } else { format!("{}.{}", task.service_name, task.slot) }
 }
 
+/// Something that may hold a password. It is shown after a click.
+pub fn concealed(content: &Markup) -> Markup {
+    html! { details.secret { summary { "Show" } (content) } }
+}
+
 /// A command to copy.
 pub fn command(text: &str) -> Markup {
     html! { span.command { code { (text) } button.copy type="button" { "Copy" } } }

@@ -13,7 +13,7 @@ use skep_proto::model::{ContainerSpec, ServiceSpec};
 use skep_proto::quantity::{bytes, count, cpus};
 use skep_proto::reference::{with_short_digest, without_digest};
 
-use super::{Context, action, amounts, stack_link, when};
+use super::{Context, action, amounts, concealed, stack_link, when};
 use crate::live::piece;
 
 /// Shown in place of a value that may be a secret.
@@ -49,20 +49,22 @@ fn list(facts: &[(&str, String)]) -> Markup {
 }
 
 fn container_facts(cx: &Context<'_>, container: &ContainerSpec) -> Markup {
-    // Values of variables and of Secrets become arguments.
-    let joined =
-        |words: &[String]| if cx.may(Role::Admin) || words.is_empty() { words.join(" ") } else { HIDDEN.to_owned() };
     let facts = [
         ("Container", container.name.clone()),
         ("Image", without_digest(&container.image).to_owned()),
-        ("Entry point", joined(&container.command)),
-        ("Command", joined(&container.args)),
         ("Mounts", container.mounts.iter().map(mount).collect::<Vec<_>>().join(", ")),
         ("Secrets", container.secrets.iter().map(|s| s.name.clone()).collect::<Vec<_>>().join(", ")),
         ("Configs", container.configs.iter().map(|c| c.name.clone()).collect::<Vec<_>>().join(", ")),
-        ("Health check", container.healthcheck.as_ref().map(|h| joined(&h.test)).unwrap_or_default()),
     ];
-    list(&facts)
+    // Values of variables and of Secrets become arguments.
+    let check = container.healthcheck.as_ref().map_or(&[][..], |check| &check.test);
+    let commands = [("Entry point", &container.command[..]), ("Command", &container.args), ("Health check", check)];
+    html! {
+        (list(&facts))
+        dl { @for (name, words) in commands.iter().filter(|(_, words)| !words.is_empty()) {
+            dt { (name) } dd { @if cx.may(Role::Admin) { (concealed(&html! { code { (words.join(" ")) } })) } @else { (HIDDEN) } }
+        } }
+    }
 }
 
 fn variables(cx: &Context<'_>, container: &ContainerSpec) -> Markup {
@@ -88,33 +90,40 @@ fn mount(mount: &Mount) -> String {
     format!("{source} → {}{}", mount.target, if mount.read_only { " (read-only)" } else { "" })
 }
 
-/// A field that differs: its name, the value before and after.
-type Difference = (String, Option<String>, Option<String>);
+/// A field that differs.
+pub struct Difference {
+    name: String,
+    old: Option<String>,
+    new: Option<String>,
+    /// Only admins see its values.
+    is_secret: bool,
+}
 
 /// The fields in which two specs differ, as `skep apply` shows them. Only admins see more of them than the read-only socket.
 pub fn differences(cx: &Context<'_>, before: Value, now: Value) -> Vec<Difference> {
-    let fields = fields::diff(&fields::canonical(&before), &fields::canonical(&now));
-    let seen = |spec| fields::canonical(&if cx.may(Role::Admin) { spec } else { visible::show("ServiceSpec", spec) });
-    let (before, now) = (seen(before), seen(now));
-    let shown = |field: &fields::Field| {
+    let whole = [&before, &now].map(fields::canonical);
+    let public = [before, now].map(|spec| fields::canonical(&visible::show("ServiceSpec", spec)));
+    let texts = |field: &fields::Field, [before, now]: &[Value; 2]| {
         let text = |value: &Value, spec: &Value| match fields::at(spec, &field.path) {
             Some(seen) if seen == value || seen.is_array() => readable(&field.path, seen),
             _ => HIDDEN.to_owned(),
         };
-        let (old, new) = (field.old.as_ref(), field.new.as_ref());
-        (fields::shown(&field.path), old.map(|old| text(old, &before)), new.map(|new| text(new, &now)))
+        (field.old.as_ref().map(|old| text(old, before)), field.new.as_ref().map(|new| text(new, now)))
     };
-    fields.iter().map(shown).collect()
+    let shown = |field: &fields::Field| {
+        let own = texts(field, if cx.may(Role::Admin) { &whole } else { &public });
+        let is_secret = own != texts(field, &public);
+        Difference { name: fields::shown(&field.path), old: own.0, new: own.1, is_secret }
+    };
+    fields::diff(&whole[0], &whole[1]).iter().map(shown).collect()
 }
 
 pub fn difference_table(differences: &[Difference]) -> Markup {
     html! {
-        table.diff { @for (name, old, new) in differences { tr {
+        table.diff { @for Difference { name, old, new, is_secret } in differences { tr {
+            @let values = html! { @if let Some(old) = old { del { (old) } } @if let Some(new) = new { ins { (new) } } };
             th { (name) }
-            td {
-                @if let Some(old) = old { del { (old) } }
-                @if let Some(new) = new { ins { (new) } }
-            }
+            td { @if *is_secret { (concealed(&values)) } @else { (values) } }
         } } }
     }
 }

@@ -22,9 +22,13 @@ use std::collections::HashMap;
 
 use maud::{DOCTYPE, Markup, html};
 use skep_observe::observer::Snapshot;
-use skep_observe::overview::Overview;
+use skep_observe::overview::{Condition, Overview, ServiceOverview};
+use skep_proto::model::doctor::Outcome;
+use skep_proto::model::finding::{Code, Subject};
 use skep_proto::model::load::LoadPoint;
 use skep_proto::model::role::Role;
+use skep_proto::model::traffic::Counts;
+use skep_proto::quantity::count;
 
 use crate::live::piece;
 
@@ -40,6 +44,9 @@ const PAGES: [(&str, &str); 7] = [
     ("/events", "Events"),
     ("/routes", "Routes"),
 ];
+
+/// A route is slow with this many recent requests, of which over a twentieth took more than these milliseconds.
+const SLOW: (u64, u64) = (20, 2500);
 
 /// Where the message about the last action is put, after the page was made for all.
 pub const NOTE: &str = "<!--note-->";
@@ -65,11 +72,34 @@ impl Context<'_> {
     pub fn may(&self, role: Role) -> bool {
         self.role >= role
     }
+
+    /// The condition of its tasks, unless its visitors get errors or wait long.
+    pub fn condition(&self, service: &ServiceOverview) -> Condition {
+        if service.condition != Condition::Running || !service.service.spec.has_routes() {
+            return service.condition;
+        }
+        let is_own = |subject: &Subject| matches!(subject, Subject::Service(name) if name == service.name());
+        let mut routes = self.snapshot.routes.iter().filter(|status| status.service == service.name());
+        let is_slow =
+            |recent: &Counts| recent.requests() >= SLOW.0 && recent.usual_latency().is_none_or(|ms| ms > SLOW.1);
+        if self.snapshot.findings.iter().any(|one| one.code == Code::RouteFailing && is_own(&one.subject)) {
+            Condition::Failing
+        } else if routes.any(|status| is_slow(&status.traffic.recent)) {
+            Condition::Waiting
+        } else {
+            Condition::Running
+        }
+    }
 }
 
 /// The frame around a page. Its pieces are updated if `is_live`.
 pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Markup) -> Markup {
-    let problems = cx.snapshot.findings.len();
+    let problems = cx.snapshot.findings.iter().filter(|one| one.outcome == Outcome::Failed).count();
+    let (look, health) = match (problems, cx.snapshot.findings.len() - problems) {
+        (0, 0) => ("run", "No problems".to_owned()),
+        (0, warnings) => ("wait", count(warnings, "warning")),
+        _ => ("bad", count(problems, "problem")),
+    };
     let icon = if problems == 0 { "/mark.svg" } else { "/mark-bad.svg" };
     let is_here = |path: &str| cx.path == path || (path != "/" && cx.path.starts_with(&format!("{path}/")));
     let body = html! {
@@ -82,9 +112,7 @@ pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Markup) -> Mar
                 }
             }
             (piece("health", &html! {
-                a #health.(if problems == 0 { "run" } else { "bad" }) href="/" {
-                    @if problems == 0 { "No problems" } @else if problems == 1 { "1 problem" } @else { (problems) " problems" }
-                }
+                a #health.(look) href="/" { (health) }
             }))
             @if cx.may(Role::Admin) { a.button href="/apply" { "Apply a file" } }
             button #keys type="button" aria-label="Keyboard shortcuts" title="Keyboard shortcuts (?)" { "?" }

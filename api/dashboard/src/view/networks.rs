@@ -25,8 +25,7 @@ const COLOURS: usize = 6;
 
 pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Markup {
     let overview = cx.overview();
-    let is_connected =
-        |s: &&ServiceOverview| !s.service.spec.task.networks.is_empty() || !s.service.endpoint.ports.is_empty();
+    let is_connected = |s: &&ServiceOverview| !s.service.spec.task.networks.is_empty() || !entrances(s).is_empty();
     let shown = overview.services.iter().filter(|s| stack.is_none_or(|wanted| s.stack() == wanted));
     let all: Vec<&ServiceOverview> = shown.filter(is_connected).collect();
     let services = &all[..all.len().min(MAX_SERVICES)];
@@ -45,7 +44,7 @@ pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Markup {
                 @for one in stacks { a href={ "/networks?stack=" (one) } aria-current=[(stack == Some(one)).then_some("page")] { (one) } }
             }
         }
-        (piece("map", &html! { div.wide #map { @if !services.is_empty() { (picture(services, &networks)) } } }))
+        (piece("map", &html! { div.wide #map { @if !services.is_empty() { (picture(cx, services, &networks)) } } }))
         @if all.len() > MAX_SERVICES { p.quiet { "The picture shows " (MAX_SERVICES) " of " (all.len()) " services: choose a stack." } }
         (piece("networks", &html! {
             div.wide #networks { table.list {
@@ -107,7 +106,18 @@ fn shortened(name: &str) -> String {
     if name.chars().count() > NAME { name.chars().take(NAME - 1).chain(['…']).collect() } else { name.to_owned() }
 }
 
-fn picture(services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
+/// How the world outside reaches it: its hosts, and the ports that are not only for a node's own programs.
+fn entrances(ServiceOverview { service, .. }: &ServiceOverview) -> Vec<String> {
+    let hosts =
+        service.spec.forwarded_routes().map(|route| if route.host.is_empty() { "any host" } else { &route.host });
+    let ports = service.endpoint.ports.iter().filter(|port| !port.address.is_some_and(|address| address.is_loopback()));
+    let mut all =
+        Vec::from_iter(hosts.map(str::to_owned).chain(ports.filter_map(|port| Some(format!(":{}", port.published?)))));
+    all.dedup();
+    all
+}
+
+fn picture(cx: &Context<'_>, services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
     let width = LEFT + services.len().max(1) * BOX_WIDTH + 10;
     let line_y = |i: usize| BOX_Y + 66 + i * LINE_HEIGHT;
     let height = line_y(networks.len());
@@ -122,11 +132,11 @@ fn picture(services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
                 }
             }
             @for (i, service) in services.iter().enumerate() {
-                @let ports: Vec<String> = service.service.endpoint.ports.iter().filter_map(|p| Some(format!(":{}", p.published?))).collect();
-                @if !ports.is_empty() {
+                @let ways = entrances(service);
+                @if !ways.is_empty() {
                     line.drop x1=(x(i)) x2=(x(i)) y1=(OUTSIDE_Y) y2=(BOX_Y) {}
                     circle.port cx=(x(i)) cy=(OUTSIDE_Y) r="5" {}
-                    text.small x=(x(i) + 9) y=(OUTSIDE_Y + 16) { (ports.join(" ")) }
+                    text.small x=(x(i) + 9) y=(OUTSIDE_Y + 16) { title { (ways.join(" ")) } (shortened(&ways.join(" "))) }
                 }
                 @for (n, _) in networks.iter().enumerate().filter(|(_, network)| uses(service, network)) {
                     // Side by side, so that each line can be followed.
@@ -137,7 +147,7 @@ fn picture(services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
                     }
                 }
                 a href={ "/services/" (service.name()) } {
-                    rect.box.(class(service.condition)) x=(x(i) - BOX_WIDTH / 2 + 5) y=(BOX_Y) width=(BOX_WIDTH - 10) height="30" rx="4" {}
+                    rect.box.(class(cx.condition(service))) x=(x(i) - BOX_WIDTH / 2 + 5) y=(BOX_Y) width=(BOX_WIDTH - 10) height="30" rx="4" {}
                     text.name x=(x(i)) y=(BOX_Y + 19) { (shortened(service.short_name())) }
                     title { (service.name()) }
                 }
@@ -154,6 +164,25 @@ mod tests {
     use skep_proto::model::task::NetworkAttachmentSpec;
 
     use super::*;
+
+    #[test]
+    fn a_route_leads_outside_and_a_port_on_loopback_does_not() {
+        use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+        let mut world = Sample::new(&["m1"]);
+        let mut builder = world.add_service("web", 1);
+        let service = builder.spec();
+        service.spec.annotations.labels.insert("skep.route".into(), "shop.test".into());
+        let port = |number, address| PortConfig {
+            published: Some(number),
+            address,
+            name: String::new(),
+            protocol: Protocol::Tcp,
+            target: 80,
+            mode: PublishMode::Ingress,
+        };
+        service.endpoint.ports = vec![port(5432, Some([127, 0, 0, 1].into())), port(25, None)];
+        assert_eq!(entrances(&overview_of(&world.state(), &[]).services[0]), ["shop.test", ":25"]);
+    }
 
     #[test]
     fn a_service_counts_once_on_each_network_that_it_names() {

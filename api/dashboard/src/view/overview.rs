@@ -24,7 +24,9 @@ const FINDINGS: (usize, usize) = (20, 3);
 pub fn page(cx: &Context<'_>) -> Markup {
     let (overview, found) = (cx.overview(), &cx.snapshot.findings);
     let mut services: Vec<&ServiceOverview> = overview.services.iter().collect();
-    services.sort_by_key(|service| service.condition.min(Condition::Running));
+    services.sort_by_cached_key(|service| cx.condition(service).min(Condition::Running));
+    let (problems, warnings): (Vec<_>, Vec<_>) =
+        found.iter().take(FINDINGS.0).partition(|one| one.outcome == Outcome::Failed);
     let is_large = overview.nodes.len() > COLUMNS;
     let shown = if is_large { SERVICES.1 } else { SERVICES.0 };
     html! {
@@ -37,11 +39,16 @@ pub fn page(cx: &Context<'_>) -> Markup {
         }))
         (piece("findings", &html! {
             div #findings {
-                @for (i, one) in found.iter().take(FINDINGS.0).enumerate() { (finding(cx, one, i < FINDINGS.1)) }
-                @if found.len() > FINDINGS.0 { p { (number(found.len() - FINDINGS.0)) " more: " (command("skep doctor")) } }
+                @for (i, one) in problems.iter().enumerate() { (finding(cx, one, i < FINDINGS.1)) }
             }
         }))
         (super::stack::list::section(cx))
+        (piece("warnings", &html! {
+            div #warnings {
+                @for one in &warnings { (finding(cx, one, false)) }
+                @if found.len() > FINDINGS.0 { p { (number(found.len() - FINDINGS.0)) " more: " (command("skep doctor")) } }
+            }
+        }))
         @if is_large { (all_nodes(cx)) }
         div.two {
             div {
@@ -163,7 +170,7 @@ fn grid(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
                 } }
             }))
             (piece("grid-body", &html! {
-                tbody #grid-body { @for service in services { (row(overview, service, &columns, has_waiting)) } }
+                tbody #grid-body { @for service in services { (row(cx, service, &columns, has_waiting)) } }
             }))
         } }
     }
@@ -183,7 +190,8 @@ fn head(cx: &Context<'_>, column: &Column) -> Markup {
     }
 }
 
-fn row(overview: &Overview, service: &ServiceOverview, columns: &[Column], has_waiting: bool) -> Markup {
+fn row(cx: &Context<'_>, service: &ServiceOverview, columns: &[Column], has_waiting: bool) -> Markup {
+    let overview = cx.overview();
     let on = |is_wanted: &dyn Fn(Option<usize>) -> bool| -> Vec<_> {
         service.slot_tasks().filter(|(slot, _)| is_wanted(slot.node)).collect()
     };
@@ -203,7 +211,7 @@ fn row(overview: &Overview, service: &ServiceOverview, columns: &[Column], has_w
                     td { (hexagons(overview, &on(&|node| node.is_some_and(|node| column.nodes.contains(&node))))) }
                 }
                 @if has_waiting { td.none[!unplaced.is_empty()] { (hexagons(overview, &unplaced)) } }
-                td.(class(service.condition)) { (super::services::counts(service)) }
+                td.(class(cx.condition(service))) { (super::services::counts(service)) }
             }
         },
     )

@@ -32,16 +32,21 @@ pub fn of_service(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
     let own = Vec::from_iter(cx.snapshot.routes.iter().filter(|status| status.service == service.name()));
     let mut sum = RouteTraffic::default();
     own.iter().for_each(|status| sum.add(&status.traffic));
-    let ([rate, failed, latency], decision) = (sum.describe(), &service.service.decision);
+    let decision = &service.service.decision;
     let section = html! {
         section #requests hidden[own.is_empty() && decision.is_none()] {
             h2 { "Load" }
-            @if sum.recent.requests() > 0 { p { (rate) " requests a second; " (failed) " fail, and 95 % are answered in " (latency) "." } }
+            @if sum.recent.requests() > 0 { (figures(&sum)) }
             @if let Some(decision) = decision { p { (when(decision.at)) ": " (decision.text) } }
             @if !own.is_empty() { (table(cx, own)) }
         }
     };
     piece("requests", &section)
+}
+
+pub fn figures(traffic: &RouteTraffic) -> Markup {
+    let [rate, failed, latency] = traffic.describe();
+    html! { p { (rate) " requests a second; " (failed) " fail, and 95 % are answered in " (latency) "." } }
 }
 
 /// Routes whose certificate has a problem come first.

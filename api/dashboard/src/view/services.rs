@@ -32,7 +32,7 @@ pub fn page(cx: &Context<'_>) -> Markup {
         @else {
             div.wide { table.list #services {
                 thead { tr { th { "Service" } th { "Tasks" } th { "Image" } th { "Ports" } th { "Updated" } } }
-                @for stack in services.chunk_by(|a, b| a.stack() == b.stack()) { (of_stack(overview, stack)) }
+                @for stack in services.chunk_by(|a, b| a.stack() == b.stack()) { (of_stack(cx, stack)) }
             } }
         }
     }
@@ -42,7 +42,7 @@ fn needs_attention(service: &ServiceOverview) -> bool {
     service.condition <= Condition::Waiting
 }
 
-fn of_stack(overview: &Overview, services: &[&ServiceOverview]) -> Markup {
+fn of_stack(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
     let stack = services[0].stack();
     let id = format!("stack-{stack}");
     piece(
@@ -53,20 +53,21 @@ fn of_stack(overview: &Overview, services: &[&ServiceOverview]) -> Markup {
                     @if stack.is_empty() { "Without a stack" } @else { (stack_link(stack)) }
                     small { (count(services.len(), "service")) }
                 } }
-                @for service in services { (row(overview, service)) }
+                @for service in services { (row(cx, service)) }
             }
         },
     )
 }
 
-fn row(overview: &Overview, service: &ServiceOverview) -> Markup {
+fn row(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+    let overview = cx.overview();
     let id = format!("service-{}", service.service.id);
     piece(
         &id,
         &html! {
             tr #(id) data-look=(if needs_attention(service) { "bad" } else { "" }) {
                 th scope="row" { a href={ "/services/" (service.name()) } { (service.short_name()) } }
-                td { b.count.(class(service.condition)) { (counts(service)) } " " (hexagons(overview, &Vec::from_iter(service.slot_tasks()))) (progress(service)) }
+                td { b.count.(class(cx.condition(service))) { (counts(service)) } " " (hexagons(overview, &Vec::from_iter(service.slot_tasks()))) (progress(service)) }
                 td { code { (service.image()) } }
                 td { (ports(overview, service)) }
                 td { (when(service.service.meta.updated_at)) }

@@ -8,12 +8,14 @@ use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
 use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, LoadSeries, Origin};
+use skep_proto::model::stack::previews::Settings;
 use skep_proto::model::standby::StandbyStatus;
 use skep_proto::model::status::Reason;
 use skep_proto::model::storage::{StorageReport, StoredImage, StoredVolume};
 use skep_proto::model::volume::{CopyState, VolumeCopy};
 use skep_proto::model::{TaskState, Timestamp};
 use skep_stack::Revision;
+use skep_stack::previews::Listing;
 
 use super::*;
 use crate::live::without_marks;
@@ -73,7 +75,13 @@ fn past(snapshot: &Snapshot) -> stack::Past {
         window: stack::Window::new(stack::Choice { q: BOLD.into(), ..Default::default() }, at, snapshot.made_at),
         revisions: Ok(vec![revision(1), revision(2)]),
         failures: Ok(Failures { failures: vec![failure; 3], ..Failures::default() }),
-        load: Ok(LoadHistory { services: [(BOLD.to_owned(), LoadSeries::new())].into(), missing: Vec::new() }),
+        load: Ok(LoadHistory { services: [(BOLD.to_owned(), LoadSeries::new())].into(), ..LoadHistory::default() }),
+        variables: Ok([(BOLD.to_owned(), BOLD.to_owned())].into()),
+        previews: Ok(Listing {
+            problem: Some(BOLD.into()),
+            settings: Settings { branches: vec![BOLD.into()], ..Settings::default() },
+            ..Listing::default()
+        }),
         logs: Ok(stack::Logs { lines: vec![(origin, line)], missing: Vec::new() }),
     }
 }
@@ -196,5 +204,40 @@ fn storage_names_images_counts_layers_once_and_flags_a_split_volume() {
     let page = storage::page(&vec![("m1".into(), Ok(report))], &[], &[split]).0;
     for text in ["Images use 1 GiB", "<code>shop-web</code>", "<small>shop_web.1</small>", "split: "] {
         assert!(page.contains(text), "{text}: {page}");
+    }
+}
+
+#[test]
+fn an_admin_sees_no_secret_without_a_click() {
+    let closed = regex::Regex::new(r#"(?s)<details( class="secret")?>.*?</details>"#).unwrap();
+    for page in pages(&snapshot(), Role::Admin) {
+        assert!(!closed.replace_all(&page, "").contains("secret"), "{page}");
+    }
+}
+
+#[test]
+fn requests_colour_a_stack_whose_tasks_run_and_warnings_are_not_red() {
+    let mut world = Sample::new(&["m1"]);
+    let mut service = world.add_service("shop_web", 1).stack("shop").task(1, "m1", TaskState::Running);
+    service.spec().spec.annotations.labels.insert("skep.route".into(), "shop.test".into());
+    let page = |status, millis| {
+        let mut route = RouteStatus { route: "shop.test".into(), service: "shop_web".into(), ..Default::default() };
+        (0..50).for_each(|_| route.traffic.recent.count(status, std::time::Duration::from_millis(millis)));
+        let mut overview = overview_of(&world.state(), &[]);
+        overview.routes = vec![route];
+        let mut snapshot = Snapshot::of(overview);
+        snapshot.findings = findings::find(&snapshot.overview, &Outputs::new());
+        snapshot.findings.retain(|one| one.code == Code::RouteFailing);
+        let warning = Finding::new(Code::StorageSplit, Object::Volume("media".into()));
+        snapshot.findings.push(Finding { outcome: Outcome::Warning, ..warning });
+        let cx = Context { snapshot: &snapshot, role: Role::Viewer, path: "/", loads: &ContainerLoads::new() };
+        without_marks(&shell(&cx, "", true, &stack::list::section(&cx)).0)
+    };
+    for (status, millis, look, health) in
+        [(200, 20, "run", "1 warning"), (200, 4000, "wait", "1 warning"), (500, 20, "bad", "1 problem")]
+    {
+        let page = page(status, millis);
+        assert!(page.contains(&format!("cell {look}")) && page.contains(health), "{page}");
+        assert_eq!(page.contains("mark-bad"), status == 500);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::constraint;
@@ -52,11 +53,12 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
     }
     let content = |name: &str| Some((name.to_owned(), Confidential(super::secrets::read(state, name).ok()?)));
     let requests = Autoscale::of(&service.spec).and_then(|autoscale| autoscale.requests);
+    let stack = all.get(STACK_LABEL).map(|name| (STACK_LABEL.to_owned(), name.clone()));
     let release = service.canary.zip(canary::share(service));
     Some(RoutedService {
         id: service.id,
         name: service.spec.annotations.name.clone(),
-        labels: service.spec.route_labels(),
+        labels: service.spec.route_labels().into_iter().chain(stack).collect(),
         secrets: BTreeSet::from_iter(route::secrets(all)).into_iter().filter_map(content).collect(),
         canary: release.map(|(canary, percent)| CanaryShare { began: canary.began, percent }),
         concurrency: requests.and_then(|requests| requests.try_into().ok()).unwrap_or(0),

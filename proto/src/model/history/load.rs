@@ -1,10 +1,11 @@
-//! CPU and memory of services over days.
+//! CPU, memory and requests of services over days.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::MissingNode;
+use crate::model::traffic::Counts;
 
 /// The time between two stored points.
 pub const LOAD_STEP_SECONDS: u64 = 300;
@@ -16,11 +17,17 @@ pub const MAX_LOAD_POINTS: usize = 100_000;
 pub struct LoadHistory {
     /// By the name of the service.
     pub services: BTreeMap<String, LoadSeries>,
+    /// What the gateways have answered for their routes, by the name of the service. Nodes of 0.5.0 keep none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub requests: BTreeMap<String, RequestSeries>,
     pub missing: Vec<MissingNode>,
 }
 
 /// By the beginning of the step, in seconds since the Unix epoch. A step in which no task ran is absent.
 pub type LoadSeries = BTreeMap<u64, StepLoad>;
+
+/// By the beginning of the step too. A step without a request is absent.
+pub type RequestSeries = BTreeMap<u64, Counts>;
 
 /// What the tasks of a service used together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -53,6 +60,10 @@ impl LoadHistory {
         for (service, series) in other.services {
             let sums = self.services.entry(service).or_default();
             series.into_iter().for_each(|(at, load)| sums.entry(at).or_default().add(load));
+        }
+        for (service, series) in other.requests {
+            let sums = self.requests.entry(service).or_default();
+            series.into_iter().for_each(|(at, counts)| sums.entry(at).or_default().add(&counts));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::labels::STACK_LABEL;
 
 pub use failure::{Failure, Failures, thin};
 pub use lines::{Line, LogBatch};
-pub use load::{LOAD_STEP_SECONDS, LoadHistory, LoadSeries, MAX_LOAD_POINTS, StepLoad};
+pub use load::{LOAD_STEP_SECONDS, LoadHistory, LoadSeries, MAX_LOAD_POINTS, RequestSeries, StepLoad};
 pub use pattern::Pattern;
 
 /// The largest `tail`: a manager holds these lines in memory.

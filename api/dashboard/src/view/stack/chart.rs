@@ -1,11 +1,12 @@
-//! Releases, failures, CPU and memory on one time axis. A click on a graph shows the logs that lead up to that time.
+//! Releases, failures, requests, CPU and memory on one time axis. A click on a graph shows the logs that lead up to that time.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use skep_proto::model::Timestamp;
-use skep_proto::model::history::{LoadSeries, StepLoad};
+use skep_proto::model::history::{RequestSeries, StepLoad};
+use skep_proto::model::traffic::{BOUNDS, Counts};
 use skep_proto::quantity::{bytes, count};
 
 use super::{Past, Window, releases, short};
@@ -15,6 +16,11 @@ use crate::view::clock;
 const LINES: usize = 6;
 /// Parts of a graph that are links.
 const COLUMNS: u64 = 50;
+/// The most milliseconds that the gateway tells apart.
+const SLOWEST: u64 = BOUNDS[BOUNDS.len() - 1];
+
+/// Its class in the style sheet, and its values by the beginning of each step.
+type Line = (String, BTreeMap<u64, u64>);
 
 pub fn section(past: &Past) -> Markup {
     let window = &past.window;
@@ -23,12 +29,17 @@ pub fn section(past: &Past) -> Markup {
     services.sort_by_cached_key(|(_, series)| Reverse(series.values().map(|load| load.memory).max()));
     services.truncate(LINES);
     services.sort_by_key(|(name, _)| *name);
+    let lines = |value: fn(&StepLoad) -> u64| {
+        let values = services.iter().map(|(_, series)| series.iter().map(|(at, load)| (*at, value(load))).collect());
+        Vec::from_iter((0..).map(|index| format!("s{index}")).zip(values))
+    };
     html! {
         section #timeline aria-label="Timeline" {
             div.lane { span { "Releases" } (release_marks(past)) }
             div.lane { span { "Failures" } (failure_marks(past)) }
-            (graph(window, "CPU", &services, |load| load.cpu, |most| format!("{} %", most.div_ceil(10).max(1))))
-            (graph(window, "Memory", &services, |load| load.memory, bytes))
+            (requests(past))
+            (graph(window, "CPU", &lines(|load| load.cpu), |most| format!("{} %", most.div_ceil(10).max(1))))
+            (graph(window, "Memory", &lines(|load| load.memory), bytes))
             div.lane { span {} div.axis { @for place in [0, 500, 1000] { (clock(Timestamp(window.time(place)))) } } }
             div.lane { span {} p.key {
                 @for (index, (name, _)) in services.iter().enumerate() { span.{ "s" (index) } { (short(&past.stack, name)) } " " }
@@ -38,6 +49,27 @@ pub fn section(past: &Past) -> Markup {
             } }
         }
     }
+}
+
+/// Of all routes of the stack together; nothing for a stack without requests.
+fn requests(past: &Past) -> Markup {
+    let (window, mut sums) = (&past.window, RequestSeries::new());
+    for (at, counts) in past.load.iter().flat_map(|load| load.requests.values()).flatten() {
+        sums.entry(*at).or_default().add(counts);
+    }
+    let line = |class: &str, value: &dyn Fn(u64, &Counts) -> u64| {
+        [(class.to_owned(), sums.iter().map(|(at, counts)| (*at, value(*at, counts))).collect())]
+    };
+    // The last step has not ended yet.
+    let seconds = |at: u64| (window.until / 1000).saturating_sub(at).clamp(60, window.step_seconds());
+    let hourly = line("total", &|at, counts| counts.requests().saturating_mul(3600) / seconds(at));
+    let errors = line("errors", &|_, counts| counts.failures().saturating_mul(1000).div_ceil(counts.requests().max(1)));
+    let latency = line("total", &|_, counts| counts.usual_latency().unwrap_or(SLOWEST + 1));
+    html! { @if !sums.is_empty() {
+        (graph(window, "Requests", &hourly, |most| format!("{} a minute", most.div_ceil(60))))
+        (graph(window, "Errors (5xx)", &errors, |most| format!("{} %", most.div_ceil(10))))
+        (graph(window, "Latency (95 %)", &latency, |most| if most > SLOWEST { "over 10 s".into() } else { format!("{most} ms") }))
+    } }
 }
 
 fn percent(place: u64) -> String {
@@ -74,21 +106,13 @@ fn failure_marks(past: &Past) -> Markup {
     }
 }
 
-fn graph(
-    window: &Window,
-    name: &str,
-    services: &[(&String, &LoadSeries)],
-    value: fn(&StepLoad) -> u64,
-    unit: fn(u64) -> String,
-) -> Markup {
-    let most = services.iter().flat_map(|(_, series)| series.values()).map(value).max();
+fn graph(window: &Window, name: &str, lines: &[Line], unit: fn(u64) -> String) -> Markup {
+    let most = lines.iter().flat_map(|(_, series)| series.values()).copied().max();
     html! {
         div.lane {
             span { (name) @if let Some(most) = most { small { "up to " (unit(most)) } } }
             svg.lines viewBox="0 0 1000 100" preserveAspectRatio="none" role="img" aria-label=(name) {
-                @for (index, (_, series)) in services.iter().enumerate() {
-                    path.{ "s" (index) } d=(path(window, series, |load| height(value(load), most.unwrap_or(0)))) {}
-                }
+                @for (class, series) in lines { path.(class) d=(path(window, series, most.unwrap_or(0))) {} }
                 @if window.choice.at.is_some() { @let x = window.place(window.logs_end()); line x1=(x) x2=(x) y1="0" y2="100" {} }
                 @for column in 0..COLUMNS {
                     @let (x, width) = (column * 1000 / COLUMNS, 1000 / COLUMNS);
@@ -105,13 +129,13 @@ fn height(value: u64, most: u64) -> u128 {
 }
 
 /// A level stroke for each step. It has a gap where no task ran.
-fn path(window: &Window, series: &LoadSeries, y: impl Fn(&StepLoad) -> u128) -> String {
+fn path(window: &Window, series: &BTreeMap<u64, u64>, most: u64) -> String {
     let (step, mut reached) = (window.step_seconds(), None);
     let place = |seconds: u64| window.place(seconds.saturating_mul(1000));
-    let stroke = |(start, load): (&u64, &StepLoad)| {
+    let stroke = |(start, value): (&u64, &u64)| {
         let end = start.saturating_add(step);
         let begin = if reached.replace(end) == Some(*start) { "V".to_owned() } else { format!("M{} ", place(*start)) };
-        format!("{begin}{}H{}", y(load), place(end))
+        format!("{begin}{}H{}", height(*value, most), place(end))
     };
     series.iter().map(stroke).collect()
 }
@@ -124,8 +148,6 @@ mod tests {
     #[test]
     fn a_line_has_a_gap_where_no_task_ran() {
         let window = Window::new(Choice { hours: Some(1), ..Choice::default() }, Timestamp(0), Timestamp(3_600_000));
-        let load = |cpu| StepLoad { cpu, ..StepLoad::default() };
-        let series = LoadSeries::from([(0, load(0)), (300, load(10)), (1800, load(5))]);
-        assert_eq!(path(&window, &series, |load| height(load.cpu, 10)), "M0 98H83V4H166M500 51H583");
+        assert_eq!(path(&window, &[(0, 0), (300, 10), (1800, 5)].into(), 10), "M0 98H83V4H166M500 51H583");
     }
 }

@@ -14,7 +14,7 @@ const ADDRESSES: usize = 4;
 pub fn section(cx: &Context<'_>) -> Markup {
     let all = cx.overview().services.chunk_by(|a, b| a.stack() == b.stack());
     let mut stacks = Vec::from_iter(all.filter(|services| !services[0].stack().is_empty()));
-    let worst = |services: &[ServiceOverview]| services.iter().map(|one| one.condition).min().unwrap_or_default();
+    let worst = |services: &[ServiceOverview]| services.iter().map(|one| cx.condition(one)).min().unwrap_or_default();
     stacks.sort_by_key(|services| worst(services).min(Condition::Running));
     let section = html! {
         section #stacks hidden[stacks.is_empty()] {

@@ -1,8 +1,11 @@
-//! One stack over time: releases, failures, load and logs.
+//! One stack: its releases, failures, load and logs over time, and its variables, protection and previews.
 
 mod chart;
 pub mod list;
+mod previews;
+pub mod protection;
 pub mod releases;
+mod variables;
 mod window;
 
 use std::collections::BTreeMap;
@@ -12,8 +15,10 @@ use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::finding::{Finding, Object, Subject};
 use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, MissingNode, Origin};
+use skep_proto::model::traffic::RouteTraffic;
 use skep_proto::quantity::count;
 use skep_stack::Revision;
+use skep_stack::previews::Listing;
 
 use super::services::counts;
 use super::{Context, class, clock, command, overview, when};
@@ -35,6 +40,9 @@ pub struct Past {
     pub failures: Result<Failures, String>,
     pub load: Result<LoadHistory, String>,
     pub logs: Result<Logs, String>,
+    /// Empty except for admins.
+    pub variables: Result<BTreeMap<String, String>, String>,
+    pub previews: Result<Listing, String>,
 }
 
 #[derive(Default)]
@@ -51,6 +59,9 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
         Subject::Service(name) => services.iter().any(|service| service.name() == name),
         Subject::Cluster | Subject::Node(_) => finding.concerns(&Object::Stack(past.stack.clone())),
     };
+    let mut traffic = RouteTraffic::default();
+    let routes = cx.snapshot.routes.iter().filter(|route| services.iter().any(|one| one.name() == route.service));
+    routes.for_each(|route| traffic.add(&route.traffic));
     let follow = cx.overview().follows.iter().find(|(stack, ..)| *stack == past.stack);
     html! {
         (piece("state", &html! { div #state {
@@ -58,10 +69,11 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
             p.links {
                 @if services.is_empty() { "It has no services." }
                 @for service in &services {
-                    span { i.cell.(class(service.condition)) {} " " a href={ "/services/" (service.name()) } { (service.short_name()) } " " (counts(service)) }
+                    span { i.cell.(class(cx.condition(service))) {} " " a href={ "/services/" (service.name()) } { (service.short_name()) } " " (counts(service)) }
                 }
             }
             p { (list::addresses(cx, &services)) }
+            @if traffic.recent.requests() > 0 { (super::routes::figures(&traffic)) }
             @if let Some((.., follow)) = follow { p { "It follows " code { (follow.source.url) } "." } }
             @for one in cx.snapshot.findings.iter().filter(is_own) { (overview::finding(cx, one, false)) }
         } }))
@@ -73,28 +85,18 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
             @if let Some(later) = window.link_to_later() { a href=(later) { "Later →" } }
         }
         (piece("past", &html! { div #past { (missing(past)) (chart::section(past)) } }))
-        (piece("protection", &protection(cx, &past.stack)))
+        (piece("previews", &previews::section(cx, past)))
+        (piece("protection", &protection::section(cx, &past.stack)))
+        (variables::section(cx, past))
         (piece("releases", &releases::section(cx, past)))
         (piece("failures", &failures(past)))
         (piece("logs", &logs(past)))
     }
 }
 
-fn protection(cx: &Context<'_>, stack: &str) -> Markup {
-    let (overview, now) = (cx.overview(), cx.overview().now);
-    let exposure = overview.exposures.iter().find(|exposure| exposure.stack == stack && !exposure.data.is_empty());
-    html! {
-        div #protection { @if let Some(exposure) = exposure { section {
-            h2 { "Protection" }
-            div.wide { table.list {
-                thead { tr { th { "Data" } th { "Node" } th { "Lost with its node" } th { "Lost with all nodes" } } }
-                tbody { @for one in &exposure.data { tr {
-                    td { (one.name) } td { (one.node) } td { (one.loss_with_node(now)) } td { (one.loss_with_cluster(now)) }
-                } } }
-            } }
-            @if exposure.protection().is_none() { (command(&format!("skep stack protect {}", quote(stack)))) }
-        } } }
-    }
+/// A form of `POST /stacks/NAME/do`.
+fn form(stack: &str, verb: &str, fields: &Markup) -> Markup {
+    html! { form.row method="post" action={ "/stacks/" (stack) "/do" } { input type="hidden" name="do" value=(verb); (fields) } }
 }
 
 /// A service's name in its stack.
@@ -132,7 +134,7 @@ fn failures(past: &Past) -> Markup {
     html! {
         section #failures {
             h2 { "Failures" }
-            @if let Err(error) = &past.failures { p.error { (error) } } @else if kinds.is_empty() { p.quiet { "None in this time." } }
+            @if let Err(error) = &past.failures { p.error { (error) } } @else if kinds.is_empty() { p.quiet { "No task has failed in this time." } }
             @for (index, (first, last, more)) in kinds.iter().take(FAILURES).enumerate() {
                 details.release open[index == 0] {
                     summary {

@@ -43,7 +43,6 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
     }
 }
 
-/// It is closed, because admins see the values of variables.
 fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Markup {
     let (revision, is_last) = (&all[index], index + 1 == all.len());
     let is_current = is_last && !revision.is_partly_replaced;

@@ -1,0 +1,171 @@
+//! `POST /stacks/NAME/do`: what an admin does on the page of a stack. `/stacks/NAME/backups`: the choice for a restore.
+
+use std::collections::HashMap;
+
+use axum::Extension;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Redirect, Response};
+use http::{HeaderMap, StatusCode};
+use skep_operations::Backend;
+use skep_proto::command_line::quote;
+use skep_proto::model::repository::Confidential;
+use skep_proto::model::role::Role;
+use skep_proto::model::stack::points::{Restore, Summary, Work};
+use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::stack::previews::{environment_of, project_of};
+use skep_stack::settings::{self, SettingsChange};
+use skep_stack::{Amendment, StackError, Stacks, is_stack_name, previews, protection};
+
+use super::page::respond_once;
+use super::{failed, html};
+use crate::App;
+use crate::session::Session;
+use crate::view::messages::{self, Note};
+use crate::view::{self, Context};
+
+/// It may hold a password, and so has no `Debug`.
+enum StackAction {
+    /// `None` removes it.
+    SetVariable {
+        name: String,
+        value: Option<String>,
+    },
+    Protect,
+    BackUp,
+    Restore(Restore),
+    EndPreview(String),
+}
+
+pub async fn perform(
+    State(app): State<App>,
+    Extension(session): Extension<Session>,
+    Path(stack): Path<String>,
+    body: Bytes,
+) -> Response {
+    if session.role < Role::Admin {
+        return not_allowed();
+    }
+    let action = match StackAction::read(&stack, &url::form_urlencoded::parse(&body).into_owned().collect()) {
+        Ok(action) => action,
+        Err(error) => return html(StatusCode::BAD_REQUEST, &messages::error("Not possible", error)).into_response(),
+    };
+    let command = action.command(&stack);
+    let result = action.perform(app.observer.backend().by(&session.name), &stack).await;
+    tracing::info!(by = %session.name, command, is_done = result.is_ok(), "an action of the dashboard");
+    app.keep_note(&session, Note { command, result: result.map(|()| None).map_err(|error| error.to_string()) });
+    Redirect::to(&format!("/stacks/{stack}")).into_response()
+}
+
+pub async fn backups(
+    State(app): State<App>,
+    Extension(session): Extension<Session>,
+    Path(stack): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    if session.role < Role::Admin {
+        return not_allowed();
+    }
+    let list = async { protection::list(&*app.observer.backend().control()?, &stack, "").await };
+    let list = list.await.map_err(|error| error.to_string());
+    let snapshot = match app.observer.page_snapshot().await {
+        Ok(snapshot) => snapshot,
+        Err(error) => return failed(&error),
+    };
+    let cx =
+        Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &view::ContainerLoads::new() };
+    respond_once(&headers, &view::shell(&cx, "Restore", false, &view::stack::protection::backups(&stack, &list)))
+}
+
+fn not_allowed() -> Response {
+    html(StatusCode::FORBIDDEN, &messages::error("Not allowed", "This needs the role admin.")).into_response()
+}
+
+impl StackAction {
+    fn read(stack: &str, fields: &HashMap<String, String>) -> Result<Self, &'static str> {
+        let field = |name: &str| fields.get(name).cloned().ok_or("The form lacks a field.");
+        if !is_stack_name(stack) {
+            return Err("This is not the name of a stack.");
+        }
+        Ok(match &*field("do")? {
+            "set" if fields.contains_key("unset") => {
+                Self::SetVariable { name: field("name")?.trim().into(), value: None }
+            }
+            "set" => Self::SetVariable { name: field("name")?.trim().into(), value: Some(field("value")?) },
+            "protect" => Self::Protect,
+            "backup" => Self::BackUp,
+            "restore" if field("confirmation")?.trim() != stack => {
+                return Err("Nothing was restored: type the name of the stack.");
+            }
+            "restore" => {
+                Self::Restore(Restore { target: field("target")?, point: field("point")?, ..Restore::default() })
+            }
+            "end-preview" if project_of(&field("preview")?) == Some(stack) => Self::EndPreview(field("preview")?),
+            _ => return Err("There is no such action."),
+        })
+    }
+
+    /// The command that does the same, without the value of a variable.
+    fn command(&self, stack: &str) -> String {
+        match self {
+            Self::SetVariable { name, value: Some(_) } => format!("skep env set --stack {stack} {}=…", quote(name)),
+            Self::SetVariable { name, value: None } => format!("skep env unset --stack {stack} {}", quote(name)),
+            Self::Protect => format!("skep stack protect {stack} -d"),
+            Self::BackUp => format!("skep stack backup {stack} -d"),
+            Self::Restore(restore) => format!("skep stack restore {stack} --from {:.8} -d", quote(&restore.point)),
+            Self::EndPreview(own) => {
+                format!("skep preview rm --stack {stack} {}", quote(environment_of(own).unwrap_or(own)))
+            }
+        }
+    }
+
+    async fn perform(self, backend: Backend, stack: &str) -> Result<(), StackError> {
+        let control = &*backend.control()?;
+        match self {
+            Self::SetVariable { name, value } => set_variable(backend, stack, name, value).await,
+            Self::Protect => {
+                let policy = protection::policy(&*control.current_state().await?, Some(stack))?.unwrap_or_default();
+                protection::set_policy(control, Some(stack), Policy { is_on: true, ..policy }).await
+            }
+            Self::BackUp => {
+                protection::begin(control, stack, Work::Backup { target: String::new(), is_scheduled: false })
+                    .await
+                    .map(drop)
+            }
+            Self::Restore(restore) => {
+                // The point of another stack would replace this one by a copy of that.
+                let points = protection::list(control, stack, &restore.target).await?.backups;
+                let chosen = points.iter().find(|point| point.id == restore.point).and_then(Summary::of);
+                if chosen.is_none_or(|summary| summary.stack != stack) {
+                    return Err(StackError::NotFound(format!("{stack} has no such backup")));
+                }
+                protection::begin(control, stack, Work::Restore(restore)).await.map(drop)
+            }
+            Self::EndPreview(own) => previews::end(control, &own).await.map(drop),
+        }
+    }
+}
+
+/// The page then shows the release and its verdict.
+async fn set_variable(backend: Backend, stack: &str, name: String, value: Option<String>) -> Result<(), StackError> {
+    let change = match value {
+        Some(value) => {
+            SettingsChange { set: [(name.clone(), Confidential(value))].into(), ..SettingsChange::default() }
+        }
+        None => SettingsChange { unset: [name.clone()].into(), ..SettingsChange::default() },
+    };
+    settings::change(&*backend.control()?, stack, &change).await?;
+    let release = async {
+        let stacks = Stacks::new(backend)?;
+        let Amendment { request, unused, mut warnings } = stacks.amendment(stack).await?;
+        warnings.extend(unused.contains(&name).then(|| format!("no service uses {name}")));
+        if let Some(request) = request {
+            warnings.extend(stacks.apply(request).await?.refusals.into_iter().map(|refusal| refusal.message));
+        }
+        Ok::<_, StackError>(warnings)
+    };
+    match release.await.unwrap_or_else(|error| vec![error.to_string()]) {
+        reasons if reasons.is_empty() => Ok(()),
+        reasons => Err(StackError::Invalid(format!("the change is stored, but {}", reasons.join("; ")))),
+    }
+}
