@@ -85,7 +85,7 @@ const FIRST_SCREEN: &str = "\
 The application in this directory (add -e staging for another environment):
   init       Write a Compose file for a Dockerfile, or for static files
   apply      Build and release the Compose file, or Kubernetes manifests
-  status     Show its health, addresses, release and protection; open visits it
+  status     Show its health, addresses, data and slow pages; open visits it
   logs       Print its logs; exec runs a command in a service
   env        List, set and generate its variables; preview runs its branches
   restart    Restart its services; rollback returns to the previous release
@@ -93,8 +93,8 @@ The application in this directory (add -e staging for another environment):
   port-forward, service run, stack protect, stack follow: reach a database, run
              a command once, add standbys and backups, deploy from git
 In a service of the file, `x-route: 8080` or `x-route: shop.example.com -> 8080`
-gives it an address with HTTPS. There are also x-pre-deploy and, under deploy,
-x-schedule, x-autoscale and x-canary. x-protect stands at the top.
+gives it an address with HTTPS, in place of `ports`. There are also x-pre-deploy
+and, under deploy, x-schedule, x-autoscale and x-canary. x-protect is top-level.
 
 The cluster (connect with DOCKER_HOST=ssh://root@a, as the docker CLI does):
   cluster    `skep cluster create root@a root@b root@c` installs it by SSH

@@ -11,6 +11,12 @@ pub const INTERVAL: Duration = Duration::from_secs(2);
 /// Upper bounds of the buckets of [`Counts::latencies`], in milliseconds. One more bucket has the rest.
 pub const BOUNDS: [u64; 13] = [1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
+/// A request that takes this long may be among [`Counts::slowest`].
+pub const SLOW: Duration = Duration::from_millis(500);
+/// The number of those, and the bytes of each path that are kept.
+const MAX_SLOWEST: usize = 5;
+const MAX_PATH: usize = 120;
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Usage {
     pub routes: Vec<RouteUsage>,
@@ -57,6 +63,18 @@ pub struct Counts {
     pub retries: u64,
     /// Of the responses' bodies.
     pub bytes: u64,
+    /// The paths of the slowest requests, the slowest first. Gateways of 0.5.0 send none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub slowest: Vec<SlowPath>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct SlowPath {
+    /// Without the query, which may have tokens.
+    pub path: String,
+    /// Of its slowest request, until the head of the response.
+    pub millis: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +138,18 @@ impl Counts {
         for (sum, more) in lists.chain(sums.into_iter().zip([&other.latency_micros, &other.retries, &other.bytes])) {
             *sum = sum.saturating_add(*more);
         }
+        other.slowest.iter().for_each(|slow| self.rank(&slow.path, slow.millis));
+    }
+
+    /// Keeps the path if it is among the slowest.
+    pub fn rank(&mut self, path: &str, millis: u64) {
+        let path = &path[..path.floor_char_boundary(MAX_PATH)];
+        match self.slowest.iter_mut().find(|known| known.path == path) {
+            Some(known) => known.millis = known.millis.max(millis),
+            None => self.slowest.push(SlowPath { path: path.to_owned(), millis }),
+        }
+        self.slowest.sort_by_key(|slow| std::cmp::Reverse(slow.millis));
+        self.slowest.truncate(MAX_SLOWEST);
     }
 
     pub fn requests(&self) -> u64 {
@@ -167,6 +197,17 @@ impl RouteTraffic {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sum_has_the_five_slowest_paths_once() {
+        let (mut sum, mut other) = (Counts::default(), Counts::default());
+        (1..=5).for_each(|number| sum.rank(&format!("/{number}"), number * 1000));
+        other.rank("/2", 9000);
+        other.rank(&"é".repeat(5000), 1500);
+        sum.add(&other);
+        let paths = Vec::from_iter(sum.slowest.into_iter().map(|slow| slow.path));
+        assert_eq!(paths, ["/2", "/5", "/4", "/3", &"é".repeat(60)]);
+    }
 
     #[test]
     fn the_slowest_twentieth_does_not_count_for_the_latency() {

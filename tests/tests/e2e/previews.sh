@@ -12,7 +12,8 @@ ci() { DOCKER_HOST=tcp://$NODE:7443 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=.. SKEP
 as_admin() { curl -qsSk --noproxy '*' -H "Authorization: Bearer $admin" "https://$NODE:7443/stacks/$1" "${@:2}"; }
 
 echo one >version
-printf 'FROM busybox:test\nCOPY version /www/\nSTOPSIGNAL KILL\n' >Dockerfile
+printf '#!/bin/sh\nsleep 1; echo\n' | install -D /dev/stdin cgi-bin/report
+printf 'FROM busybox:test\nCOPY version /www/\nCOPY cgi-bin /www/cgi-bin\nSTOPSIGNAL KILL\n' >Dockerfile
 cat >compose.yaml <<'END'
 services:
   web:
@@ -41,9 +42,11 @@ git branch feature/staging
 echo "$GIT_TOKEN" | skep stack follow shop "$URL" -e staging --branch feature/staging --password-stdin --ca-file "$GIT_CA"
 echo order-1 | skep exec --environment staging db sh -c 'cat >/data/orders'
 echo picture | skep exec --environment staging web sh -c 'cat >/www/uploads/a'
+refused 'belong to shop' skep preview set --stack shop-staging --max 1
 refused 'no stack shop-none' skep preview set --from none
 says 'copy of its data' skep preview set --branches 'feature/*' --from staging --data --max 2 --idle 5s --memory 256m --age 1d
 
+visit shop.test 'cgi-bin/report?token=1'
 git branch other
 git checkout -qb feature/Login
 echo two >version
@@ -62,6 +65,8 @@ says order-1 visit $host orders
 
 admin=$(skep token create admin --role admin)
 says "$host" as_admin shop
+soon says '^/cgi-bin/report  *web' skep status
+says 'Latency.*/cgi-bin/report<' as_admin shop
 as_admin shop-pr-feature-login/do -d 'do=set&name=KEY&value=of-preview'
 soon says of-preview visit $host key
 says of-staging skep env get -e staging KEY
@@ -82,8 +87,9 @@ says 'is a preview' ci apply -e pr-12 --wait=ready
 says ' 401' visit shop-pr-12.apps.test orders
 says order-1 visit shop-pr-12.apps.test orders -u preview:sesame
 refused 'as many previews' ci apply -e pr-13
-KEY=x refused 'limited to stacks' ci apply -e staging
-KEY=x refused 'limited to stacks' ci apply --stack shop-pr-13
+refused 'limited to stacks' ci apply -e staging
+refused 'is no preview' ci apply --stack shop-pr-13
+says pr-12 ci preview ls
 refused 'limited to stacks' ci preview set --no-password
 says 'with its data' ci preview rm --stack shop pr-12
 refused 'no preview' skep preview rm staging
@@ -95,4 +101,7 @@ for list in 'service ls' 'network ls' 'secret ls' 'config ls' 'volume ls --clust
   lacks 'pr-\|preview' skep $list
 done
 says order-1 skep exec --environment staging db cat /data/orders
+skep stack unfollow shop
+says 'follows no repository' skep preview ls
+refused 'nothing found' skep down -e pr-12
 exit $status

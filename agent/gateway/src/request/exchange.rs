@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, StatusCode};
 use serde_json::{Value, json};
-use skep_proto::model::traffic::Tally;
+use skep_proto::model::traffic::{SLOW, Tally};
 
 use crate::connection::Client;
 use crate::table::Target;
@@ -35,6 +35,8 @@ pub struct Exchange {
     /// And the time until then.
     status: Option<(StatusCode, Duration)>,
     line: Option<Value>,
+    /// For the list of the slowest paths.
+    pub path: Option<http::uri::PathAndQuery>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,6 +68,7 @@ impl Exchange {
             bytes,
             status,
             line,
+            path: None,
         }
     }
 
@@ -130,6 +133,9 @@ impl Exchange {
         if let Some((status, latency)) = self.status.filter(|_| self.stage != Stage::Stream) {
             values.counts.count(if self.has_grpc_error { 500 } else { status.as_u16() }, latency);
             values.counts.retries += self.retries;
+            if let (Some(path), true) = (&self.path, latency >= SLOW) {
+                values.counts.rank(path.path(), u64::try_from(latency.as_millis()).unwrap_or(u64::MAX));
+            }
         }
         if self.stage == Stage::Forwarded {
             values.change_in_flight(-1, Instant::now());

@@ -51,6 +51,7 @@ pub struct Origin {
 pub async fn answer(client: &Arc<Client>, request: Request<Incoming>) -> Response<Answer> {
     let (mut head, body) = request.into_parts();
     let mut exchange = Exchange::begin(client);
+    exchange.path = head.uri.path_and_query().cloned();
     if !body.is_end_stream() {
         client.activity.has_uploaded.store(true, Relaxed);
     }

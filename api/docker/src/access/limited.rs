@@ -8,6 +8,7 @@ use axum::{Json, Router};
 use serde_json::{Value, json};
 use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
+use skep_proto::model::stack::previews;
 use skep_proto::model::stack::rights::{Right, RightKind};
 use skep_proto::percent;
 use skep_stack::StackLimit;
@@ -56,6 +57,12 @@ pub async fn answer(
         ("GET", ["skep", "logs" | "failures" | "load"]) => {}
         (_, ["skep", "stacks", stack, "preview"]) if limit.has_preview(stack) => {}
         (_, ["skep", "stacks", stack, _, ..]) if limit.has(stack) => {}
+        (_, ["skep", "stacks", stack, _, ..]) if limit.has_preview(stack) => {
+            return Err(forbidden(&format!(
+                "the stack {stack}, which is no preview: `skep apply -e pr-NAME` makes one"
+            )));
+        }
+        ("GET", ["skep", "previews", project]) if limit.has(&previews::stack_name(project, "*")) => {}
         (_, ["skep", "stacks", stack, _, ..]) => {
             return Err(forbidden(&format!("the stack {stack}: take {} (--stack)", limit.stacks.join(" or "))));
         }

@@ -149,9 +149,6 @@ pub fn separate(
             for mount in container.mounts.iter_mut().filter(|mount| other.mounts.contains(mount)) {
                 let replaced = replace_path(mount, &written, scope);
                 left_out.extend(replaced.map(|path| format!("the path {path} (it gets a volume)")));
-                if mount.host_path().is_some_and(|path| scope.options.directory.starts_with(path)) {
-                    problems.warn(*location, format!("in {name}, {key} mounts the project, with production's .env"));
-                }
             }
         }
         left_out.extend(has_had_labels.then(|| "the container's name or its labels for a proxy".to_owned()));

@@ -70,6 +70,11 @@ pub fn list(state: &dyn ClusterState, project: &str) -> Result<Listing, StackErr
     let previews = all.stacks.iter().map(|(stack, preview)| listed(state, &all, stack, preview));
     let previews = previews.collect::<Result<_, _>>()?;
     let Previews { settings, users, waiting, problem, .. } = all;
+    let problem = match state.document(&Follow::path(project)).map(|one| one.read::<Follow>()).transpose()? {
+        _ if settings.branches.is_empty() => None,
+        None => Some(format!("{project} follows no repository")),
+        Some(follow) => follow.unreachable.map(|why| format!("the repository cannot be read: {why}")).or(problem),
+    };
     Ok(Listing { settings, has_password: !users.0.is_empty(), previews, waiting, problem })
 }
 
@@ -84,6 +89,7 @@ fn listed(state: &dyn ClusterState, all: &Previews, stack: &str, preview: &Previ
     let (phase, reason) = match follow.last.and_then(|last| last.cause) {
         _ if preview.is_ending => (Phase::Ending, preview.remains.clone()),
         _ if follow.current.is_some() || release.as_ref().is_some_and(State::is_open) => (Phase::Starting, None),
+        Some(_) if !preview.is_prepared => (Phase::Failed, Some("its data was not copied".to_owned())),
         Some(cause) => (Phase::Failed, Some(cause.to_string())),
         None if release.as_ref().is_some_and(State::is_bad) => {
             (Phase::Failed, Some("its release has failed".to_owned()))

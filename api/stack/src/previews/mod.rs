@@ -35,6 +35,7 @@ use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{NAME, Preview, Previews, Settings, project_of};
 use skep_proto::model::stack::variables::Variables;
 use skep_proto::model::stack::{self, Stack};
+use skep_proto::units::format_duration;
 
 pub use self::listing::{Listed, Listing, Phase, list};
 pub use self::settings::{SettingsChange, configure};
@@ -73,7 +74,7 @@ pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>
         copy_data(control, stack, from).await?;
     }
     update(control, stack, |preview| preview.is_prepared = true).await?;
-    let age = skep_proto::units::format_duration(Duration::from_secs(*age));
+    let age = written(*age);
     let mut notes = control.current_state().await?.points(stack)?.job.map(|job| job.notes).unwrap_or_default();
     notes.push(format!(
         "{stack} is a preview: it ends with its data {age} after its last deployment, or when it is removed"
@@ -107,6 +108,16 @@ pub async fn remains(control: &dyn ControlPlane, stack: &str, wait: Duration) ->
         state = change.state;
     }
     Ok(None)
+}
+
+/// Seconds as users write them, like `15m` or `7d`.
+pub fn written(seconds: u64) -> String {
+    const DAY: u64 = 86_400;
+    if seconds.is_multiple_of(DAY) {
+        format!("{}d", seconds / DAY)
+    } else {
+        format_duration(Duration::from_secs(seconds))
+    }
 }
 
 /// The stored variables of a stack, and those of the `.env` of its last release. `from` may be empty.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use skep_backend::ControlError;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_proto::model::Version;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::stack::previews::Previews;
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
+use skep_proto::model::{NodeState, Version};
 use skep_proto::text::clip;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -96,8 +96,12 @@ async fn remove_objects(backend: &Backend, stack: &str) -> Result<(), StackError
         or_gone(control.remove_service(&service.id.to_string()).await)?;
     }
     let state = control.current_state().await?;
-    if state.services_being_removed().iter().any(|one| one.spec.annotations.is_of(stack)) {
-        return Err(super::refused("its containers have not stopped yet".to_owned()));
+    if let Some(service) = state.services_being_removed().iter().find(|one| one.spec.annotations.is_of(stack)) {
+        let mut nodes = state.tasks_of(service.id).into_iter().filter_map(|task| state.node(task.node?));
+        return Err(super::refused(match nodes.find(|node| node.state != NodeState::Ready) {
+            Some(node) => format!("its node {} is down", node.description.hostname),
+            None => "its containers have not stopped yet".to_owned(),
+        }));
     }
     for secret in state.secrets().iter().filter(|one| one.spec.annotations.is_of(stack)) {
         or_gone(control.remove_secret(&secret.id.to_string()).await)?;

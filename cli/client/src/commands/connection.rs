@@ -112,7 +112,11 @@ impl Connection {
         let has_own = self.tlscert.is_some() || self.tlskey.is_some() || (cert.exists() && key.exists());
         let ca = verifies.then(|| pick(&self.tlscacert, "ca.pem"));
         if let Some(ca) = &ca {
-            ensure!(ca.exists(), "{} does not exist: it is needed to verify the daemon (--tlscacert)", ca.display());
+            ensure!(
+                ca.exists(),
+                "{} does not exist: it is needed to verify the daemon (--tlscacert); on a manager, `skep swarm ca` prints it",
+                ca.display()
+            );
         }
         Ok(ClientFiles { ca, own: has_own.then_some((cert, key)) })
     }

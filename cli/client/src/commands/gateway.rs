@@ -25,7 +25,8 @@ pub struct RouteCommand {
 
 #[derive(Debug, Subcommand)]
 enum RouteAction {
-    /// List routes, with their guards, their requests of the last minute and their certificates
+    /// List routes, with their guards, their requests of the last minute and their certificates; `skep status` names
+    /// the slowest pages
     #[command(alias = "list")]
     Ls {
         /// json, or a text with fields such as {{.Route}}

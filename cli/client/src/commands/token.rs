@@ -24,6 +24,15 @@ pub struct TokenCommand {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Create a token, and print it; it cannot be shown again
+    ///
+    /// A CI reaches a manager whose daemon has `--dashboard 0.0.0.0:7443`. It needs the file from
+    /// `skep swarm ca > ca.pem`, and these variables:
+    ///
+    ///   DOCKER_HOST=tcp://MANAGER:7443 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=. SKEP_TOKEN=…
+    ///
+    /// The files that a token for a stack applies may have routes, but no paths of nodes, and no published port below
+    /// 30000.
+    #[command(verbatim_doc_comment)]
     Create {
         /// The token's name
         name: String,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::MissingNode;
-use crate::model::traffic::Counts;
+use crate::model::traffic::{Counts, SlowPath};
 
 /// The time between two stored points.
 pub const LOAD_STEP_SECONDS: u64 = 300;
@@ -55,6 +55,18 @@ impl StepLoad {
 }
 
 impl LoadHistory {
+    /// The slowest paths of each service, the slowest first.
+    pub fn slowest(&self) -> Vec<(&str, SlowPath)> {
+        let mut all = Vec::new();
+        for (service, series) in &self.requests {
+            let mut sum = Counts::default();
+            series.values().for_each(|counts| sum.add(counts));
+            all.extend(sum.slowest.into_iter().map(|slow| (service.as_str(), slow)));
+        }
+        all.sort_by_key(|(_, slow)| std::cmp::Reverse(slow.millis));
+        all
+    }
+
     /// Adds the load of another node.
     pub fn add(&mut self, other: Self) {
         for (service, series) in other.services {

@@ -9,7 +9,7 @@ use skep_proto::model::gateway::{
     CanaryShare, GatewayChange, HostCertificate, NodeGateway, RouteBackend, RouteBackends, RoutedService,
 };
 use skep_proto::model::route::RouteAddress;
-use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, Tally, TaskUsage, Usage};
+use skep_proto::model::traffic::{Counts, RouteTraffic, RouteUsage, SlowPath, Tally, TaskUsage, Usage};
 
 record!(NodeGateway { http_port, https_port, trusted_proxies, proxy_protocol, access_log, is_drained, floating });
 record!(RoutedService { id, name, labels, secrets, canary, concurrency, earlier_ports, reserved, backends });
@@ -21,7 +21,8 @@ record!(HostCertificate { host, pem, thumbprint, digest });
 record!(Usage { routes, tasks });
 record!(RouteUsage { service, route, counts, span, busy, in_flight, held, streams, stable, canary, release });
 record!(Tally { requests, failures });
-record!(Counts { responses, latencies, latency_micros, retries, bytes });
+record!(Counts { responses, latencies, latency_micros, retries, bytes, slowest });
+record!(SlowPath { path, millis });
 record!(TaskUsage { task, cpu, memory });
 record!(RouteTraffic { total, recent, recent_millis, in_flight, held });
 

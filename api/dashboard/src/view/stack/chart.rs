@@ -65,10 +65,16 @@ fn requests(past: &Past) -> Markup {
     let hourly = line("total", &|at, counts| counts.requests().saturating_mul(3600) / seconds(at));
     let errors = line("errors", &|_, counts| counts.failures().saturating_mul(1000).div_ceil(counts.requests().max(1)));
     let latency = line("total", &|_, counts| counts.usual_latency().unwrap_or(SLOWEST + 1));
+    let slowest = past.load.as_ref().map(|load| load.slowest()).unwrap_or_default();
     html! { @if !sums.is_empty() {
         (graph(window, "Requests", &hourly, |most| format!("{} a minute", most.div_ceil(60))))
         (graph(window, "Errors (5xx)", &errors, |most| format!("{} %", most.div_ceil(10))))
         (graph(window, "Latency (95 %)", &latency, |most| if most > SLOWEST { "over 10 s".into() } else { format!("{most} ms") }))
+        @if !slowest.is_empty() { div.lane { span { "Slowest pages" } p {
+            @for (service, slow) in slowest.iter().take(LINES) {
+                code title=(short(&past.stack, service)) { (slow.path) } " " (format!("{:.1} s", slow.millis as f64 / 1000.0)) br;
+            }
+        } } }
     } }
 }
 

@@ -14,12 +14,12 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
         Ok(listing) => section {
             h2 { "Previews" }
             @if listing.previews.is_empty() { p.quiet { "None. A push to " code { (listing.settings.branches.join(", ")) } " begins one." } }
-            @else { div.wide { table.list {
+            @else { div.wide { table.list.cards {
                 thead { tr { @for title in ["Preview", "State", "Address", "Ends", ""] { th { (title) } } } }
                 tbody { @for one in &listing.previews { (row(cx, &past.stack, one, listing.has_password)) } }
             } } }
             @for (branch, why) in listing.waiting.iter().take(20) { p.quiet { "The branch " code { (branch) } " waits: " (why) "." } }
-            @if let Some(why) = &listing.problem { p.error { "The branches cannot be listed: " (why) } }
+            @if let Some(why) = &listing.problem { p.error { "No branch gets a preview or loses one now: " (why) } }
         },
     } } }
 }
@@ -41,9 +41,12 @@ fn row(cx: &Context<'_>, project: &str, one: &Listed, has_password: bool) -> Mar
             @if let Some(url) = &one.url { a href=(url) rel="noreferrer" { (url) } }
             @if has_password && one.is_open { small { "no password until its next deployment" } }
         }
-        td { (clock(one.ends_at)) }
+        td { span.phone { "ends " } (clock(one.ends_at)) }
         td { @if cx.may(Role::Admin) && one.phase != Phase::Ending {
-            (form(project, "end-preview", &html! { button name="preview" value=(one.stack) { "Remove with its data" } }))
+            details {
+                summary { "Remove…" }
+                (form(project, "end-preview", &html! { button name="preview" value=(one.stack) { "Delete " (one.environment) " and its data" } }))
+            }
         } }
     } }
 }

@@ -22,7 +22,7 @@ use crate::client::Client;
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     Init(init::InitFlags),
-    /// Show the application's health, addresses, release and protection
+    /// Show the application's health, addresses, release, protection and slowest pages
     Status(StackName),
     Env(variables::EnvCommand),
     /// Return the application to an earlier release

@@ -1,7 +1,6 @@
 //! `skep preview`.
 
 use std::io::Read;
-use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{Args, Subcommand};
@@ -9,11 +8,11 @@ use http::Method;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::previews::{PREFIX, Settings};
 use skep_proto::text::{listed, printable};
-use skep_proto::units::{format_duration, parse_size, parse_typed_duration};
-use skep_stack::previews::{Listing, Phase, SettingsChange};
+use skep_proto::units::{parse_size, parse_typed_duration};
+use skep_stack::previews::{Listing, Phase, SettingsChange, written};
 
 use crate::client::{Client, encode, is_forbidden, is_not_found};
-use crate::commands::apply::cluster::explained;
+use crate::commands::apply::cluster::{self, explained};
 use crate::commands::project::{self, EnvironmentFlag};
 use crate::output::human::{binary_size, duration};
 use crate::output::table::Table;
@@ -102,6 +101,9 @@ pub async fn run(command: PreviewCommand, client: &Client) -> anyhow::Result<()>
             client.post(&path(&project), &change).await.map_err(explained)?;
             let listing = list(client, &project).await?;
             print(&project, &listing);
+            if listing.previews.is_empty() && cluster::last_revision(client, &project).await?.is_none() {
+                eprintln!("warning: the cluster has no stack {project}; previews of other projects are not affected");
+            }
             if change.from.as_ref() == Some(&project) {
                 let what = if listing.settings.copies_data { "variables and data" } else { "variables" };
                 eprintln!("warning: whoever can push a branch can now read production's {what}");
@@ -114,6 +116,14 @@ pub async fn run(command: PreviewCommand, client: &Client) -> anyhow::Result<()>
             };
             for name in names {
                 let of_branch = known.iter().find(|one| one.branch.as_ref() == Some(&name));
+                if let Some(one) = of_branch.filter(|one| one.environment != name) {
+                    let is_ambiguous = known.iter().any(|other| other.environment == name);
+                    ensure!(
+                        !is_ambiguous,
+                        "{name} is an environment, and also the branch of {}: use `skep down -e`",
+                        one.environment
+                    );
+                }
                 let stack = of_branch.map_or_else(|| format!("{project}-{name}"), |one| one.stack.clone());
                 let is_removed = (of_branch.is_some() || name.starts_with(PREFIX)) && remove(client, &stack).await?;
                 ensure!(is_removed, "{project} has no preview {name}: `skep preview ls` lists them");
@@ -190,7 +200,7 @@ fn print(project: &str, listing: &Listing) {
         }
     }
     notes.extend(listing.waiting.iter().map(|(branch, why)| format!("the branch {branch} waits: {why}")));
-    notes.extend(listing.problem.iter().map(|why| format!("the branches cannot be listed: {why}")));
+    notes.extend(listing.problem.iter().map(|why| format!("no branch gets a preview or loses one now: {why}")));
     if listing.previews.is_empty() {
         println!("{project} has no previews.");
     } else {
@@ -202,7 +212,6 @@ fn print(project: &str, listing: &Listing) {
 
 fn describe(listing: &Listing) -> [String; 3] {
     let Settings { branches, from, copies_data, max, memory, idle, age } = &listing.settings;
-    let time = |seconds: &u64| format_duration(Duration::from_secs(*seconds));
     [
         match &branches[..] {
             [] => {
@@ -219,8 +228,8 @@ fn describe(listing: &Listing) -> [String; 3] {
             "At most {max}, with {} each and {} password. They sleep after {}, and end after {} without a deployment.",
             binary_size(*memory),
             if listing.has_password { "a" } else { "no" },
-            time(idle),
-            time(age)
+            written(*idle),
+            written(*age)
         ),
     ]
 }

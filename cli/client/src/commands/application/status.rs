@@ -1,12 +1,14 @@
 //! `skep status`.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use skep_backend::exposure::Exposure;
 use skep_docker_json::types::service::Service;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Finding, Object};
+use skep_proto::model::history::LoadHistory;
 use skep_proto::model::top::Top;
 use skep_proto::reference::without_digest;
 use skep_proto::text::printable;
@@ -18,6 +20,10 @@ use crate::commands::project::key_in;
 use crate::commands::{doctor, service, stack};
 use crate::output::human::ago;
 use crate::output::table::Table;
+
+/// Pages that are listed, and how long the nodes may take to name them.
+const SLOWEST: usize = 5;
+const SLOWEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The exit code is 1 if a service is failing, as that of `skep doctor` is.
 pub async fn run(name: &str, client: &Client) -> anyhow::Result<ExitCode> {
@@ -34,6 +40,7 @@ pub async fn run(name: &str, client: &Client) -> anyhow::Result<ExitCode> {
     lines.push(String::new());
     lines.extend(table(name, &services, top.as_ref()).render().lines().map(|line| line.trim_end().to_owned()));
     lines.extend(exposure.iter().flat_map(|own| protection(own, Timestamp(now.as_millisecond().unsigned_abs()))));
+    lines.extend(slowest(name, client, now).await);
     let findings =
         Vec::from_iter(top.iter().flat_map(|top| &top.findings).filter(|one| concerns(one, name, &services)));
     lines.extend(findings.first().map(|_| String::new()));
@@ -41,6 +48,24 @@ pub async fn run(name: &str, client: &Client) -> anyhow::Result<ExitCode> {
     lines.iter().for_each(|line| println!("{}", printable(line)));
     let has_failed = findings.iter().any(|one| one.outcome == Outcome::Failed);
     Ok(if has_failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Of the last hour. A node that is down must not hold the status up.
+async fn slowest(stack: &str, client: &Client, now: jiff::Timestamp) -> Vec<String> {
+    let route = format!("/skep/load?stack={}&since={}&step=3600", encode(stack), now.as_second() - 3600);
+    let Ok(Ok(history)) = tokio::time::timeout(SLOWEST_TIMEOUT, client.get::<LoadHistory>(&route)).await else {
+        return vec![String::new(), "The slowest pages are not known: not all nodes have answered.".to_owned()];
+    };
+    let (mut table, all) = (Table::new(&["SLOWEST PAGES OF THE LAST HOUR", "SERVICE", "TIME"]), history.slowest());
+    for (service, slow) in all.iter().take(SLOWEST) {
+        table.row([
+            slow.path.clone(),
+            key_in(stack, service).to_owned(),
+            format!("{:.1} s", slow.millis as f64 / 1000.0),
+        ]);
+    }
+    let text = if all.is_empty() { String::new() } else { format!("\n{}", table.render()) };
+    text.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
 /// A token sees only some parts.

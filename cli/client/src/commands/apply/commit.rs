@@ -1,6 +1,6 @@
 //! Applies a commit of a followed repository. The leader runs it, confined to the checkout.
 
-mod build_inputs;
+pub(super) mod build_inputs;
 mod images;
 
 use std::collections::BTreeMap;

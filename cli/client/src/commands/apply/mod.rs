@@ -14,6 +14,7 @@ pub mod for_run;
 pub mod hints;
 mod inputs;
 mod interrupt;
+mod production_dotenv;
 mod wait;
 mod watch;
 
@@ -28,7 +29,7 @@ use skep_plan::directives::Pull;
 use skep_plan::{How, Loss, Prune};
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, StackContext};
 
-use crate::client::Client;
+use crate::client::{Client, is_forbidden};
 use files::FileFlags;
 use inputs::reading_error;
 pub use inputs::{InputFlags, compose_file, read_variables};
@@ -243,10 +244,15 @@ async fn read(
             }
         }
         let found = tokio::try_join!(last_revision(client, &name, applying), cluster::values(client, &name));
-        last = found.map(|(last, values)| {
-            given.complete(values, last.as_ref().and_then(|last| last.wanted.sources.as_deref()));
-            last
-        });
+        last = match found {
+            // Without the stored variables, the files would seem to have problems.
+            Err(error) if is_forbidden(&error) => return Err(error),
+            Err(error) => Err(error),
+            Ok((last, values)) => {
+                given.complete(values, last.as_ref().and_then(|last| last.wanted.sources.as_deref()));
+                Ok(last)
+            }
+        };
     }
     let opened = given.open();
     // With `--prune`, objects that came from other files are removed, so they must not be referenced.
@@ -293,6 +299,7 @@ async fn build_and_apply(
     (mut stack, source): (Stack, String),
     last: Option<Revision>,
 ) -> anyhow::Result<()> {
+    production_dotenv::check(&stack, !command.no_build)?;
     let offers = command.files.offers(stack.checkout.as_ref())?;
     if let (Some(last), Some(_)) = (&last, &stack.checkout) {
         let dropped = hints::dropped_hosts(&skep_plan::Wanted::from(&stack), &last.wanted);

@@ -113,7 +113,8 @@ enum Action {
         #[arg(required = true)]
         nodes: Vec<String>,
     },
-    /// Take a server out of the cluster for good: move its tasks and volumes, demote it, and remove it
+    /// Take a server out of the cluster for good: move its tasks and volumes, demote it, and remove it. Connect to
+    /// another manager for this
     Retire {
         /// Leave the node's snapshots of volumes behind
         #[arg(long)]

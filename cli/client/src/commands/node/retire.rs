@@ -59,5 +59,8 @@ pub async fn run(client: &Client, node: &str, force: bool) -> anyhow::Result<()>
     }
     client.call(Method::DELETE, &format!("/nodes/{id}?force=true"), None).await?;
     println!("{name} has left the cluster. Its own paths, and containers from `docker run`, are still only there.");
+    if client.get::<Vec<Node>>("/nodes").await?.iter().filter(|node| node.spec.role == "manager").count() == 2 {
+        eprintln!("warning: two managers are left, and nothing can be changed while one is down: promote a third node");
+    }
     Ok(())
 }

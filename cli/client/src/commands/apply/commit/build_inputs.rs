@@ -102,6 +102,12 @@ impl BuildInputs {
         self.images.iter().any(|word| word.contains(Parts::of(image).name))
     }
 
+    /// Whether the Dockerfile copies or mounts the file with this absolute path.
+    pub fn reads(&self, file: &Path) -> bool {
+        let Some((folder, ignore)) = &self.context else { return false };
+        file.strip_prefix(folder).is_ok_and(|path| !ignore.excludes(path.as_os_str().as_bytes()) && self.may_read(path))
+    }
+
     /// For a base image that the same commit builds.
     pub fn add_base(&mut self, inputs: Digest, is_fixed: bool) {
         add(&mut self.recipe, inputs.as_bytes());

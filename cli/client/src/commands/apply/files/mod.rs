@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use skep_plan::checkout::Checkout;
-use skep_proto::model::sent_files::{Listing, Tracking};
+use skep_proto::model::sent_files::{Listing, Tracking, join};
 use skep_proto::path::clean_absolute;
 use skep_stack::files::{Need, Offers};
 use skep_stack::{Answer, Request};
@@ -39,6 +39,19 @@ pub struct FileFlags {
     /// From now on, leave the files in this mounted path that you lack and git did not track; send your other changes
     #[arg(long, value_name = "PATH")]
     pub(super) keep_files: Vec<String>,
+}
+
+/// Whether git tracks the file `name` in a folder.
+pub(super) fn is_tracked(folder: &Path, name: &str) -> bool {
+    tracking::tracked(folder).is_some_and(|names| names.iter().any(|tracked| tracked == name.as_bytes()))
+}
+
+/// Whether a mount of `root` has the file.
+pub(super) fn sends(root: &Path, project: &Path, file: &Path) -> anyhow::Result<bool> {
+    let Ok(rest) = file.strip_prefix(root) else { return Ok(false) };
+    let source = Source { path: String::new(), root: root.into(), project: project.into(), nested: Vec::new() };
+    let (ignore, prefix, _) = source.ignore()?;
+    Ok(!ignore.excludes(&join(prefix, rest.as_os_str().as_encoded_bytes())))
 }
 
 impl FileFlags {
