@@ -54,7 +54,7 @@ fn table(cx: &Context<'_>, mut routes: Vec<&RouteStatus>) -> Markup {
     let is_bad = |status: &RouteStatus| status.certificate.as_ref().is_some_and(|one| !one.error.is_empty());
     routes.sort_by_key(|status| !is_bad(status));
     html! {
-        div.wide { table.list {
+        div.wide { table.list.flow {
             thead { tr { @for title in ["Route", "Service", "Tasks", "Requests", "Failed", "Latency (95 %)", "Certificate"] { th { (title) } } } }
             tbody { @for status in routes.iter().take(ROWS) { tr {
                 @let [rate, failed, latency] = status.traffic.describe();
@@ -63,11 +63,11 @@ fn table(cx: &Context<'_>, mut routes: Vec<&RouteStatus>) -> Markup {
                     @if !status.service.is_empty() { a href={ "/services/" (status.service) } { (status.service) } small { "port " (status.port) } }
                     @if let Some(why) = status.why_closed() { span.error { "503: " (why) } }
                 }
-                td { (status.tasks) }
-                td { (rate) "/s" }
-                td { (failed) }
-                td { (latency) }
-                td { @match &status.certificate {
+                td data-label="Tasks" { (status.tasks) }
+                td data-label="Requests" { (rate) "/s" }
+                td data-label="Failed" { (failed) }
+                td data-label="Latency" { (latency) }
+                td data-label="Certificate" { @match &status.certificate {
                     Some(certificate) => span.error[is_bad(status)] { (certificate.describe(cx.snapshot.made_at)) },
                     None => span.quiet { "plain HTTP" },
                 } }

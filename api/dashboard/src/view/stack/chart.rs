@@ -63,7 +63,10 @@ fn requests(past: &Past) -> Markup {
     // The last step has not ended yet.
     let seconds = |at: u64| (window.until / 1000).saturating_sub(at).clamp(60, window.step_seconds());
     let hourly = line("total", &|at, counts| counts.requests().saturating_mul(3600) / seconds(at));
-    let errors = line("errors", &|_, counts| counts.failures().saturating_mul(1000).div_ceil(counts.requests().max(1)));
+    let has_errors = sums.values().any(|counts| counts.failures() > 0);
+    let errors = line(if has_errors { "errors" } else { "total" }, &|_, counts| {
+        counts.failures().saturating_mul(1000).div_ceil(counts.requests().max(1))
+    });
     let latency = line("total", &|_, counts| counts.usual_latency().unwrap_or(SLOWEST + 1));
     let slowest = past.load.as_ref().map(|load| load.slowest()).unwrap_or_default();
     html! { @if !sums.is_empty() {

@@ -15,10 +15,11 @@ pub fn section(cx: &Context<'_>) -> Markup {
     let all = cx.overview().services.chunk_by(|a, b| a.stack() == b.stack());
     let mut stacks = Vec::from_iter(all.filter(|services| !services[0].stack().is_empty()));
     let worst = |services: &[ServiceOverview]| services.iter().map(|one| cx.condition(one)).min().unwrap_or_default();
-    stacks.sort_by_key(|services| worst(services).min(Condition::Running));
+    let is_preview = |services: &[ServiceOverview]| cx.overview().previews.contains(services[0].stack());
+    stacks.sort_by_cached_key(|services| (is_preview(services), worst(services).min(Condition::Running)));
     let section = html! {
         section #stacks hidden[stacks.is_empty()] {
-            div.wide { table.list {
+            div.wide { table.list.flow {
                 thead { tr { @for title in ["Stack", "Release", "Address"] { th { (title) } } } }
                 tbody { @for services in stacks.iter().take(STACKS) { tr {
                     @let stack = services[0].stack();
@@ -26,7 +27,7 @@ pub fn section(cx: &Context<'_>) -> Markup {
                         i.cell.(class(worst(services))) {} " " a href={ "/stacks/" (stack) } { (stack) }
                         small { (count(services.len(), "service")) }
                     }
-                    td { (release(cx, stack)) }
+                    td data-label="Release" { (release(cx, stack)) }
                     td { (addresses(cx, &Vec::from_iter(*services))) }
                 } } }
             } }

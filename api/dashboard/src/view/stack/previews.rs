@@ -14,7 +14,7 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
         Ok(listing) => section {
             h2 { "Previews" }
             @if listing.previews.is_empty() { p.quiet { "None. A push to " code { (listing.settings.branches.join(", ")) } " begins one." } }
-            @else { div.wide { table.list.cards {
+            @else { div.wide { table.list.flow {
                 thead { tr { @for title in ["Preview", "State", "Address", "Ends", ""] { th { (title) } } } }
                 tbody { @for one in &listing.previews { (row(cx, &past.stack, one, listing.has_password)) } }
             } } }
@@ -41,7 +41,7 @@ fn row(cx: &Context<'_>, project: &str, one: &Listed, has_password: bool) -> Mar
             @if let Some(url) = &one.url { a href=(url) rel="noreferrer" { (url) } }
             @if has_password && one.is_open { small { "no password until its next deployment" } }
         }
-        td { span.phone { "ends " } (clock(one.ends_at)) }
+        td data-label="Ends" { (clock(one.ends_at)) }
         td { @if cx.may(Role::Admin) && one.phase != Phase::Ending {
             details {
                 summary { "Remove…" }

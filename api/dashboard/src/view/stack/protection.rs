@@ -22,10 +22,12 @@ pub fn section(cx: &Context<'_>, stack: &str) -> Markup {
     html! {
         div #protection { @if let Some(exposure) = exposure { section {
             h2 { "Protection" }
-            div.wide { table.list {
+            div.wide { table.list.flow {
                 thead { tr { th { "Data" } th { "Node" } th { "Lost with its node" } th { "Lost with all nodes" } } }
                 tbody { @for one in &exposure.data { tr {
-                    th scope="row" { (one.name) } td { (one.node) } td { (one.loss_with_node(now)) } td { (one.loss_with_cluster(now)) }
+                    th scope="row" { (one.name) } td { (one.node) }
+                    td data-label="Lost with its node:" { (one.loss_with_node(now)) }
+                    td data-label="Lost with all nodes:" { (one.loss_with_cluster(now)) }
                 } } }
             } }
             (last_job(cx, exposure))
