@@ -223,7 +223,7 @@ impl<'a> Loader<'a> {
                 None => tree,
             });
         }
-        whole
+        whole.map(|tree| paths::with_default_contexts(&tree, &self.base(project)))
     }
 
     fn base<'b>(&'b self, directory: &'b Path) -> Base<'b> {

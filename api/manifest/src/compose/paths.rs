@@ -26,6 +26,21 @@ pub fn absolute(tree: &Rc<Node>, base: &Base<'_>) -> Rc<Node> {
     })
 }
 
+/// Gives each `build` without a context the project directory (Compose Specification, "context"). It follows the merge of
+/// the files, since a later file may add to a `build` that has one.
+pub fn with_default_contexts(tree: &Rc<Node>, base: &Base<'_>) -> Rc<Node> {
+    let complete = |build: &Entry| {
+        let (Value::Mapping(entries), None) = (&build.value.value, build.value.get("context")) else { return None };
+        let value = Rc::new(Node::new(build.location, Value::Scalar { text: join(".", base), quoted: true }, None));
+        let context = Entry { key: "context".to_owned(), location: build.location, value };
+        let entries = entries.iter().cloned().chain([context]).collect();
+        Some(Rc::new(Node::new(build.value.location, Value::Mapping(entries), build.value.tag)))
+    };
+    let of_service =
+        |service: &Entry| Some(fields(&service.value, |key| if key.key == "build" { complete(key) } else { None }));
+    fields(tree, |section| (section.key == "services").then(|| fields(&section.value, of_service)))
+}
+
 /// Makes all paths of a service absolute.
 pub fn of_service(service: &Rc<Node>, base: &Base<'_>) -> Rc<Node> {
     fields(service, |field| match field.key.as_str() {

@@ -125,6 +125,11 @@ mod tests {
     }
 
     #[test]
+    fn the_default_context_is_the_project_directory() {
+        assert_eq!(build("{dockerfile: Dockerfile.prod}").unwrap().1.context, build(".").unwrap().1.context);
+    }
+
+    #[test]
     fn a_build_names_its_image_after_the_service() {
         let (image, short) = build("./app").unwrap();
         assert_eq!(image, "demo-web");

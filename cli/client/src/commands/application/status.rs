@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context;
+use http::Method;
 use skep_backend::exposure::Exposure;
 use skep_docker_json::types::service::Service;
 use skep_proto::model::Timestamp;
@@ -53,8 +55,13 @@ pub async fn run(name: &str, client: &Client) -> anyhow::Result<ExitCode> {
 /// Of the last hour. A node that is down must not hold the status up.
 async fn slowest(stack: &str, client: &Client, now: jiff::Timestamp) -> Vec<String> {
     let route = format!("/skep/load?stack={}&since={}&step=3600", encode(stack), now.as_second() - 3600);
-    let Ok(Ok(history)) = tokio::time::timeout(SLOWEST_TIMEOUT, client.get::<LoadHistory>(&route)).await else {
-        return vec![String::new(), "The slowest pages are not known: not all nodes have answered.".to_owned()];
+    let read = async {
+        let answer = tokio::time::timeout(SLOWEST_TIMEOUT, client.call(Method::GET, &route, None)).await;
+        anyhow::Ok(serde_json::from_slice::<LoadHistory>(&answer.ok().context("a node does not answer")??)?)
+    };
+    let history = match read.await {
+        Ok(history) => history,
+        Err(error) => return vec![String::new(), format!("The slowest pages are not known: {error}")],
     };
     let (mut table, all) = (Table::new(&["SLOWEST PAGES OF THE LAST HOUR", "SERVICE", "TIME"]), history.slowest());
     for (service, slow) in all.iter().take(SLOWEST) {
