@@ -335,7 +335,8 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
     a.networks.to_json() == b.networks.to_json()
         && a.namespaces.iter().flatten().eq(b.namespaces.iter().flatten())
         && a.unsettled == b.unsettled
-        && a.sources == b.sources
+        // Release 0.5.0 keeps no files. An upgrade alone must not add a revision.
+        && a.sources.as_ref().zip(b.sources.as_ref()).is_none_or(|(a, b)| a == b)
         && a.directives.has_inputs_of(&b.directives)
         && origins(a) == origins(b)
         && objects(a) == objects(b)
