@@ -23,10 +23,10 @@ pub struct TargetCommand {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Add a target, or change the keys of one; prints its recovery password
+    /// Add a target, or change a target's keys, and print its recovery password
     ///
-    /// A test object is written and read first. Keep the password outside the cluster: nothing else opens the backups
-    /// when the managers are lost.
+    /// skep first writes and reads a test object. Keep the password outside the cluster: if the managers are lost, the
+    /// backups cannot be decrypted without it.
     Add {
         /// The name by which labels and commands refer to it
         name: String,
@@ -40,7 +40,8 @@ enum Action {
         /// File with the recovery password, if the target has backups already
         #[arg(long)]
         password_file: Option<PathBuf>,
-        /// Replace the target of that name by one with a new password; its backups stay available under this name
+        /// Replace the existing target with a target that has a new password; the old target and its backups get this
+        /// name
         #[arg(long, value_name = "NAME", conflicts_with = "password_file")]
         retire_as: Option<String>,
     },
@@ -56,17 +57,17 @@ enum Action {
         /// The target
         name: String,
     },
-    /// Forget targets; their backups stay where they are, and only the recovery password opens them
+    /// Remove targets from the cluster; their backups are kept, and can be read only with the recovery password
     #[command(alias = "remove")]
     Rm {
         /// The targets
         #[arg(required = true)]
         names: Vec<String>,
-        /// Also if scheduled backups use them
+        /// Remove the targets even if scheduled backups use them
         #[arg(short, long)]
         force: bool,
     },
-    /// Let a cluster that was restored from a backup write to its targets; never in a drill
+    /// Let a cluster that was restored from a backup write to its targets; never run this in a recovery drill
     Resume,
 }
 
@@ -81,7 +82,7 @@ pub struct BucketFlags {
     /// File with lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…
     #[arg(long)]
     keys_file: Option<PathBuf>,
-    /// File with the certificate of the authority that has signed the server's, in PEM
+    /// File with the CA certificate that verifies the server, in PEM
     #[arg(long)]
     ca_file: Option<PathBuf>,
 }

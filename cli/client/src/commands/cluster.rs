@@ -40,7 +40,7 @@ enum Action {
         /// The backup target, instead of a file
         #[arg(long, value_name = "TARGET")]
         to: Option<String>,
-        /// Also at these times from now on, in cron's format and UTC; never to end that
+        /// Also back up on this schedule from now on, in cron's format and UTC; `never` removes the schedule
         #[arg(long)]
         schedule: Option<String>,
         /// Which backups the target keeps, like daily=14,monthly=6 [default: all]
@@ -49,7 +49,7 @@ enum Action {
     },
     /// List the backups of the cluster's state in a target
     Backups {
-        /// The target [default: the usual or the only one]
+        /// The target [default: the one that the state is backed up to, or the only one]
         #[arg(long)]
         target: Option<String>,
         /// json, or a text with fields such as {{.ID}}

@@ -35,13 +35,13 @@ pub struct Connection {
     #[arg(long, global = true, help_heading = HEADING, hide_short_help = true, num_args = 0..=1, require_equals = true,
         default_missing_value = "true")]
     tls: Option<bool>,
-    /// Certificates of the authorities that sign the daemon's [default: ca.pem in DOCKER_CERT_PATH, else ~/.docker]
+    /// Trust only daemon certificates signed by these CAs [default: ca.pem in DOCKER_CERT_PATH, else in ~/.docker]
     #[arg(long, global = true, help_heading = HEADING, hide_short_help = true)]
     tlscacert: Option<PathBuf>,
-    /// Certificate of this client [default: cert.pem there]
+    /// Certificate of this client [default: cert.pem in DOCKER_CERT_PATH, else in ~/.docker]
     #[arg(long, global = true, help_heading = HEADING, hide_short_help = true)]
     tlscert: Option<PathBuf>,
-    /// Key of this client [default: key.pem there]
+    /// Key of this client [default: key.pem in DOCKER_CERT_PATH, else in ~/.docker]
     #[arg(long, global = true, help_heading = HEADING, hide_short_help = true)]
     tlskey: Option<PathBuf>,
 }

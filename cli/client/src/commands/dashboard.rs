@@ -26,10 +26,10 @@ pub struct DashboardFlags {
     /// How long the session lasts, such as 12h or 7d
     #[arg(long, default_value = "12h", value_parser = session_length)]
     valid: Duration,
-    /// Name of the session, which events show [default: that of the user]
+    /// Name of the session, which events show [default: your user name]
     #[arg(long)]
     name: Option<String>,
-    /// Print a link for this address of a manager with `--dashboard`, https://HOST:PORT, and exit
+    /// Print a login link for a manager that serves `--dashboard` at this address, https://HOST:PORT, and exit
     #[arg(long, conflicts_with = "port")]
     url: Option<String>,
     /// End all sessions of the cluster, and exit

@@ -10,7 +10,7 @@ use skep_stack::sealed::{Recipient, is_encrypted};
 use crate::client::{Client, encode};
 use crate::output::advise;
 
-/// Encrypt a file for a repository; only this cluster opens it, and only for one stack
+/// Encrypt a file for a repository; only this cluster can decrypt it, and only for one stack
 #[derive(Debug, Args)]
 pub struct EncryptFlags {
     /// The stack that gets the secret

@@ -13,7 +13,8 @@ pub struct EventsCommand {
     /// Filter, KEY=VALUE: type, event, scope, service, node, container, label, …; may be repeated
     #[arg(short, long)]
     filter: Vec<String>,
-    /// Start with events since this time, in seconds since 1970 or RFC 3339; managers store some thousand of the cluster, nodes their last 256; `skep changes` has 90 days
+    /// Start with events since this time, in seconds since 1970 or RFC 3339. Managers keep a few thousand events of the
+    /// cluster, and each node its own last 256; `skep changes` covers 90 days
     #[arg(long)]
     since: Option<String>,
     /// Stop at this time, in the same form

@@ -47,7 +47,7 @@ impl Kind {
 
 #[derive(Debug, Subcommand)]
 pub enum Action {
-    /// Create one from a file
+    /// Create a secret or config from a file
     Create {
         /// The name
         name: String,
@@ -56,11 +56,11 @@ pub enum Action {
         /// Label, KEY=VALUE; may be repeated
         #[arg(short, long)]
         label: Vec<String>,
-        /// golang: expand placeholders for each task
+        /// Template driver; `golang` expands placeholders for each task
         #[arg(long)]
         template_driver: Option<String>,
     },
-    /// List them
+    /// List secrets or configs
     #[command(alias = "list")]
     Ls {
         /// json, or a text with fields such as {{.Name}}
@@ -70,13 +70,13 @@ pub enum Action {
         #[arg(short, long)]
         quiet: bool,
     },
-    /// Show them in full, as JSON
+    /// Show secrets or configs in full, as JSON
     Inspect {
         /// Names or ids
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Remove them
+    /// Remove secrets or configs
     #[command(alias = "remove")]
     Rm {
         /// Names or ids

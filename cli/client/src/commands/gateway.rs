@@ -36,19 +36,21 @@ enum RouteAction {
     /// Remove the guarded route of a removed service, so that a wider route gets its requests
     #[command(alias = "remove")]
     Rm {
-        /// As `skep route ls` shows it, like shop.example.com/admin
+        /// Routes, as `skep route ls` shows them, like shop.example.com/admin
         #[arg(required = true)]
         routes: Vec<String>,
     },
-    /// Let the cluster replace the addresses that a host has in DNS, and keep them from then on
+    /// Let the cluster replace a host's addresses in DNS, and maintain them from then on
     Adopt {
-        /// Like shop.example.com; one without a route is adopted when it gets one, also from a stack's token
+        /// Hosts, like shop.example.com; a host without a route is adopted once it gets a route, even from a stack's
+        /// token
         #[arg(required = true)]
         hosts: Vec<String>,
     },
-    /// Replace the keys and certificates of hosts, as after the loss of a node
+    /// Replace the keys and certificates of hosts, for example after the loss of a node
     ///
-    /// The present certificate is served until the new one is issued. Let's Encrypt issues five a week for a host.
+    /// The current certificate is served until the new one is issued. Let's Encrypt issues at most five certificates a
+    /// week for a host.
     Renew {
         /// Like shop.example.com
         #[arg(required_unless_present = "all")]
@@ -56,7 +58,7 @@ enum RouteAction {
         /// All certificates that the cluster has ordered or signed
         #[arg(long, conflicts_with = "hosts")]
         all: bool,
-        /// Afterwards revoke the present ones with their ACME authority
+        /// Afterwards, revoke the replaced certificates at their ACME authority
         #[arg(long)]
         revoke: bool,
     },
@@ -79,7 +81,7 @@ pub struct GatewayCommand {
 enum Action {
     /// Print the settings as JSON
     Inspect,
-    /// Change settings; an empty value removes one
+    /// Change settings; an empty value removes a setting
     Update(Box<UpdateFlags>),
 }
 
@@ -88,16 +90,16 @@ struct UpdateFlags {
     /// Base domain, like apps.example.com: routes with only a port, and environments, get names below it
     #[arg(long)]
     domain: Option<String>,
-    /// Port for HTTP [at first: 80]
+    /// Port for HTTP [initially: 80]
     #[arg(long)]
     http_port: Option<u16>,
-    /// Port for HTTPS [at first: 443]
+    /// Port for HTTPS [initially: 443]
     #[arg(long)]
     https_port: Option<u16>,
-    /// Constraint on the nodes that run it and get the keys, like node.labels.edge==true; may be repeated
+    /// Constraint on the nodes that run the gateway and get its keys, like node.labels.edge==true; may be repeated
     #[arg(long)]
     nodes: Vec<String>,
-    /// Address or network of proxies whose X-Forwarded-For is believed; may be repeated
+    /// Address or network of proxies whose X-Forwarded-For header is trusted; may be repeated
     #[arg(long)]
     trusted_proxy: Vec<String>,
     /// The trusted proxies begin each connection with a header of the PROXY protocol
@@ -106,13 +108,13 @@ struct UpdateFlags {
     /// Write a line for each request to gateway/access.log in each node's root
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     access_log: Option<bool>,
-    /// URL of the certificate authority's directory [at first: Let's Encrypt]
+    /// URL of the certificate authority's ACME directory [initially: Let's Encrypt]
     #[arg(long)]
     acme_directory: Option<String>,
     /// Address at which the authority may reach you
     #[arg(long)]
     acme_email: Option<String>,
-    /// File with the root of the directory's own certificate, in PEM
+    /// File with the root certificate that verifies the ACME server, in PEM
     #[arg(long)]
     acme_root: Option<String>,
     /// The authority's profile of certificates, like tlsserver
@@ -129,23 +131,23 @@ struct WayInFlags {
     /// Keep the A and AAAA records of routes in the zones pointed at the nodes whose gateway answers
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dns_records: Option<bool>,
-    /// Time for which resolvers may remember these records [at first: 15s]
+    /// Time for which resolvers may cache the records of `--dns-records` [initially: 15s]
     #[arg(long)]
     dns_ttl: Option<String>,
-    /// Put nodes without a public address into these records with their private one
+    /// With `--dns-records`, publish a node's private address if the node has no public address
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dns_private_addresses: Option<bool>,
-    /// Free address of the nodes' network, which one node with a gateway has at a time
+    /// Unused address in the nodes' network; one node with a gateway holds it at a time
     #[arg(long)]
     floating_address: Option<String>,
-    /// Program that a node runs as `PATH take ADDRESS` when it gets that address, to move a provider's floating IP
+    /// Program that moves a provider's floating IP; a node runs `PATH take ADDRESS` when it gets the floating address
     #[arg(long)]
     floating_command: Option<String>,
 }
 
 #[derive(Debug, Args)]
 struct DnsFlags {
-    /// Who sets records, for wildcards and --dns-records: rfc2136:SERVER[:PORT], cloudflare or command:/PATH
+    /// DNS provider for wildcard certificates and `--dns-records`: rfc2136:SERVER[:PORT], cloudflare or command:/PATH
     #[arg(long)]
     dns_provider: Option<String>,
     /// Secret with the provider's key or token
@@ -154,10 +156,10 @@ struct DnsFlags {
     /// Zone that the provider may change, like example.com; may be repeated
     #[arg(long)]
     dns_zone: Vec<String>,
-    /// Time for a new record to reach all name servers of its zone [at first: 1m]
+    /// Time for a new record to reach all name servers of its zone [initially: 1m]
     #[arg(long)]
     dns_wait: Option<String>,
-    /// Prove all hosts in the zones by DNS-01, not only wildcards
+    /// Use the DNS-01 challenge for all hosts in the zones, not only for wildcards
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dns_all_hosts: Option<bool>,
 }

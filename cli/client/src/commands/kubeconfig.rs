@@ -16,10 +16,11 @@ use crate::client::{Client, user};
 ///
 /// skep kubeconfig > ~/.kube/config
 ///
-/// The file has a token of its own: keep it as you keep a key. `skep token ls` lists it, and `skep token rm` ends it at once.
+/// The file contains its own token, so protect it like a private key. `skep token ls` lists the token, and `skep token
+/// rm` revokes it at once.
 #[derive(Debug, Args)]
 pub struct KubeconfigFlags {
-    /// What its user may do: admin, operator or viewer
+    /// Role of the kubeconfig's user: admin, operator or viewer
     #[arg(long, default_value = "admin")]
     role: Role,
     /// How long it is valid: 90m, 24h, 720h
@@ -28,10 +29,10 @@ pub struct KubeconfigFlags {
     /// Name of the user, part of the token's name [default: yours]
     #[arg(long)]
     user: Option<String>,
-    /// Limit it to this namespace, through a new service account there
+    /// Limit access to this namespace, through a new service account in it
     #[arg(long, short)]
     namespace: Option<String>,
-    /// Turn the Kubernetes API off instead, on all managers; what it made stays
+    /// Turn the Kubernetes API off instead, on all managers; the objects that it created are kept
     #[arg(long, conflicts_with_all = ["role", "ttl", "user", "namespace"])]
     off: bool,
 }

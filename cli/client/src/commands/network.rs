@@ -54,7 +54,7 @@ enum Action {
         /// Address of the gateway; one of each family
         #[arg(long)]
         gateway: Vec<String>,
-        /// Address that no container gets by itself, NAME=ADDRESS; may be repeated
+        /// Address that is never assigned to a container automatically, NAME=ADDRESS; may be repeated
         #[arg(long)]
         aux_address: Vec<String>,
         /// Option of the driver, KEY=VALUE; may be repeated
@@ -104,19 +104,19 @@ enum Action {
         /// IPv6 address of the container
         #[arg(long)]
         ip6: Option<std::net::Ipv6Addr>,
-        /// Name that only this container has for another one, NAME[:ALIAS]; may be repeated
+        /// Alias for another container that only this container sees, NAME[:ALIAS]; may be repeated
         #[arg(long)]
         link: Vec<String>,
         /// Option of the network's driver, KEY=VALUE; may be repeated
         #[arg(long)]
         driver_opt: Vec<String>,
-        /// The network with the highest number has the default route
+        /// Gateway priority; the network with the highest priority provides the default route
         #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
         gw_priority: i64,
     },
     /// Disconnect a container from a network
     Disconnect {
-        /// Also when the container no longer exists
+        /// Disconnect even if the container no longer exists
         #[arg(short, long)]
         force: bool,
         /// The network

@@ -22,16 +22,16 @@ pub struct NotifyCommand {
 enum Action {
     /// Add a webhook, and send it a test message
     Add {
-        /// Its address; Slack, Mattermost, Discord and programs that read JSON can receive it
+        /// URL of the webhook; Slack, Mattermost, Discord and programs that read JSON can receive the messages
         url: String,
         /// Name of the webhook
         #[arg(long, default_value = "default")]
         name: String,
-        /// Also send a message at this interval, such as 5m, for a receiver that raises an alarm when it stays away
+        /// Also send a message at this interval, such as 5m, for a receiver that raises an alarm when the messages stop
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         every: Option<Duration>,
     },
-    /// List webhooks, with the problems that they know
+    /// List webhooks, with the number of open problems that were reported to each
     #[command(alias = "list")]
     Ls,
     /// Remove webhooks

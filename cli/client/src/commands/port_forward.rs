@@ -26,7 +26,7 @@ pub struct ForwardFlags {
     environment: super::project::EnvironmentFlag,
     /// The service
     service: String,
-    /// TCP port of its tasks, after that of this machine if it differs; :PORT takes a free one
+    /// TCP port of the service's tasks, preceded by the local port if that differs; :PORT picks a free local port
     #[arg(required = true, value_name = "[LOCAL:]PORT")]
     ports: Vec<Ports>,
 }

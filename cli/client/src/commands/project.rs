@@ -28,7 +28,7 @@ pub struct LongEnvironmentFlag {
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct StackName {
-    /// The stack [default: that of the Compose file in the current directory]
+    /// The stack [default: the stack of the Compose file in the current directory]
     stack: Option<String>,
     #[command(flatten)]
     environment: EnvironmentFlag,
@@ -37,7 +37,7 @@ pub struct StackName {
 /// The same as a flag, for commands with other arguments.
 #[derive(Debug, Clone, Args)]
 pub struct StackFlag {
-    /// The stack [default: that of the Compose file in the current directory]
+    /// The stack [default: the stack of the Compose file in the current directory]
     #[arg(long)]
     stack: Option<String>,
     #[command(flatten)]

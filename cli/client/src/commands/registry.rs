@@ -50,7 +50,7 @@ pub enum RegistryCommand {
     },
     /// Remove a stored login
     Logout {
-        /// That of this stack [default: that of the cluster]
+        /// Remove the login of this stack [default: the login of the cluster]
         #[arg(long)]
         stack: Option<String>,
         #[command(flatten)]

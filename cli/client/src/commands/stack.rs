@@ -74,7 +74,7 @@ enum Action {
         quiet: bool,
     },
     Logs(logs::StackLogsFlags),
-    /// List the failures of a stack's present and past tasks, with their causes and last lines
+    /// List the failures of a stack's present and past tasks, with their causes and last log lines
     Failures {
         #[command(flatten)]
         stack: StackName,
@@ -106,7 +106,7 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Return a stack to an earlier revision
+    /// Roll a stack back to an earlier revision
     Rollback(Box<RollbackFlags>),
     #[command(flatten)]
     Follow(super::follow::FollowAction),
@@ -125,12 +125,12 @@ enum Action {
 pub struct RollbackFlags {
     #[command(flatten)]
     stack: StackName,
-    /// The revision, as `skep stack history` lists it [default: the newest before the last apply that did not fail]
+    /// The revision, as `skep stack history` lists it [default: the newest good revision before the last apply]
     revision: Option<u64>,
     /// Only show what would be changed
     #[arg(long)]
     dry_run: bool,
-    /// Keep the secrets that the services have now, and not those of the revision
+    /// Keep the services' current secrets instead of restoring the revision's secrets
     #[arg(long)]
     keep_secrets: bool,
     /// Accepted as in earlier releases; a rollback builds nothing
@@ -156,7 +156,7 @@ struct DeployFlags {
     /// Print only errors
     #[arg(short, long)]
     quiet: bool,
-    /// Which images to look up, so that all tasks of a service run the same
+    /// When to look up an image's digest, so that all tasks of a service run the same image
     #[arg(long, value_enum, default_value = "always")]
     resolve_image: ResolveImage,
     /// Send the stored credentials for the images' registries to the nodes that pull them

@@ -38,7 +38,8 @@ pub enum FilesAction {
         local: String,
         #[command(flatten)]
         file: File,
-        /// Keep the owners of this machine [default: the owner of the replaced file, or of the folder]
+        /// Keep the owners that the files have on this machine [default: the owner of the replaced file, or of the
+        /// folder]
         #[arg(short, long)]
         archive: bool,
     },
@@ -49,7 +50,7 @@ pub enum FilesAction {
         owner: String,
         #[command(flatten)]
         file: File,
-        /// Also of everything in it
+        /// Also change the owner of everything in the folder
         #[arg(short = 'R', long)]
         recursive: bool,
     },
@@ -57,7 +58,7 @@ pub enum FilesAction {
     Reset {
         #[command(flatten)]
         file: File,
-        /// Leave it without the sent files too
+        /// Also delete the sent files
         #[arg(long)]
         empty: bool,
         /// Do not ask
@@ -72,7 +73,7 @@ pub struct File {
     path: String,
     #[command(flatten)]
     stack: project::StackFlag,
-    /// The node, if each has its own
+    /// The node, if each node has its own copy of the storage
     #[arg(long)]
     node: Option<String>,
 }

@@ -21,12 +21,13 @@ pub enum StorageAction {
         #[arg(long)]
         format: Option<String>,
     },
-    /// Delete storage that no service mounts, with its data; a path of a node or an external volume is only forgotten
+    /// Delete storage that no service mounts, with its data; for a node's path or an external volume, only skep's
+    /// record of it is deleted
     #[command(alias = "remove")]
     Rm {
         /// The stack
         stack: String,
-        /// As `skep stack storage ls` lists them
+        /// Names of the storage, as `skep stack storage ls` lists them
         #[arg(required = true)]
         names: Vec<String>,
     },

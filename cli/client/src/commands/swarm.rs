@@ -49,7 +49,7 @@ enum Action {
         /// Address pool for the subnets of networks, CIDR; may be repeated
         #[arg(long)]
         default_addr_pool: Vec<String>,
-        /// Prefix length of those subnets
+        /// Prefix length of the subnets from the address pool
         #[arg(long, default_value_t = 24)]
         default_addr_pool_mask_length: u8,
         /// UDP port for traffic between containers (1024 - 49151); 0 for 4789
@@ -121,7 +121,7 @@ enum Action {
     },
     /// Leave the cluster
     Leave {
-        /// Leave even if that ends the cluster
+        /// Leave even if the cluster loses its quorum or its last manager
         #[arg(short, long)]
         force: bool,
     },

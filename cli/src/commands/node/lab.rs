@@ -53,7 +53,7 @@ enum Action {
         /// A directory of the host that all nodes see despite --separate-files; may be repeated
         #[arg(long, value_name = "DIR", requires = "separate_files")]
         share: Vec<PathBuf>,
-        /// Intercept the flushes of all nodes, which `slow-disk` needs
+        /// Intercept the disk flushes of all nodes; `slow-disk` needs this
         #[arg(long)]
         disk_faults: bool,
     },
@@ -64,21 +64,22 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Simulate a power failure of a node: its processes, mounts and links are gone, its files stay. `start` boots it
+    /// Simulate a power failure of a node: it loses its processes, mounts and links, but not its files; `start` boots
+    /// it
     PowerOff {
         /// The node
         node: String,
         #[command(flatten)]
         location: Location,
     },
-    /// Start the daemon of a node, or all stopped ones, also after a reboot of this machine
+    /// Start the daemon of a node, or all stopped daemons; this also works after a reboot of this machine
     Start {
         /// The node
         node: Option<String>,
         #[command(flatten)]
         location: Location,
     },
-    /// Disconnect a node from all others, or only the pair A B
+    /// Disconnect node A from all other nodes, or only from node B
     Cut {
         /// The node
         a: String,
@@ -87,7 +88,7 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Make every flush of a node slower, in a lab with --disk-faults
+    /// Slow down every disk flush of a node; the lab must have `--disk-faults`
     SlowDisk {
         /// The node
         node: String,
@@ -97,7 +98,7 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Delay all traffic of a node, or only that of the pair A B
+    /// Delay all traffic of node A, or only its traffic with node B
     Delay {
         /// The node
         a: String,
@@ -109,7 +110,7 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Drop packets of a node at random, or only those of the pair A B
+    /// Drop packets at random from all traffic of node A, or only from its traffic with node B
     Loss {
         /// The node
         a: String,
@@ -131,7 +132,7 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// End the cut, slow disk, delay, loss and NAT of a node, or those of the pair A B
+    /// Remove the faults of node A (cut, slow disk, delay, loss and NAT), or the faults between A and B
     Heal {
         /// The node
         a: String,

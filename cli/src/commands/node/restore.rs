@@ -37,7 +37,7 @@ pub struct RestoreArgs {
     /// File whose first line is the passphrase, the key that the backup showed, or the target's recovery password
     #[arg(long, visible_alias = "password-file")]
     passphrase_file: PathBuf,
-    /// Address at which other nodes reach the manager; best that of a manager that they know
+    /// Address at which other nodes reach the manager; preferably the address of a former manager, which they know
     #[arg(long)]
     advertise_addr: IpAddr,
     /// Port on which the manager listens for nodes

@@ -20,7 +20,7 @@ use crate::terminal;
 const IN_USE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(200);
 
-/// Remove the application; its data stays unless you add --volumes, or it is a preview
+/// Remove the application; its data is kept, except with `--volumes` or for a preview
 #[derive(Debug, Args)]
 pub struct DownFlags {
     #[command(flatten)]

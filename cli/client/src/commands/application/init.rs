@@ -20,7 +20,7 @@ RUN cd /usr/share/nginx/html && chmod -R a+rX . && rm -f compose.yaml compose.*.
 /// Write a Compose file for a folder with a Dockerfile, or with static files
 #[derive(Debug, Args)]
 pub struct InitFlags {
-    /// The port on which the program listens [default: that of EXPOSE in the Dockerfile]
+    /// The port on which the program listens [default: the Dockerfile's EXPOSE port]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
     /// The site's host, like shop.example.com [default: a name below the cluster's base domain]

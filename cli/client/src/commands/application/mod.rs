@@ -25,7 +25,7 @@ pub enum Verb {
     /// Show the application's health, addresses, release, protection and slowest pages
     Status(StackName),
     Env(variables::EnvCommand),
-    /// Return the application to an earlier release
+    /// Roll the application back to an earlier release
     Rollback(Box<stack::RollbackFlags>),
     /// Print the application's address, and open it in a browser
     Open(StackName),

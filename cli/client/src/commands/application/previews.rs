@@ -40,9 +40,9 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Choose the branches that get previews, and what previews get; other settings stay
+    /// Choose which branches get previews, and configure the previews; settings that you omit are unchanged
     Set(SetFlags),
-    /// Remove previews with their data; the next push to a branch begins a new one
+    /// Remove previews with their data; the next push to a branch creates its preview again
     #[command(alias = "remove")]
     Rm {
         /// Branches, or environments such as pr-12
@@ -53,16 +53,17 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct SetFlags {
-    /// Branches of the followed repository, like '*' or 'feature/*,fix-*'; '' for none. Previews of other branches end
+    /// Branches of the followed repository, like '*' or 'feature/*,fix-*'; '' for none. Previews of other branches are
+    /// removed
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     branches: Option<Vec<String>>,
-    /// The environment whose variables a new preview gets; whoever can push can read them; '' for none [default: none]
+    /// Environment whose variables a new preview gets; anyone who can push can read them; '' for none [default: none]
     #[arg(long, value_name = "ENVIRONMENT")]
     from: Option<String>,
-    /// A new preview also gets a copy of that environment's volumes; --from without it switches this off
+    /// Also copy the volumes of the `--from` environment to a new preview; `--from` without `--data` turns this off
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     data: Option<bool>,
-    /// The most previews at a time [default: 10]
+    /// Maximum number of previews at a time [default: 10]
     #[arg(long)]
     max: Option<u64>,
     /// The memory that the containers of one preview share [default: 2g]
@@ -71,7 +72,7 @@ struct SetFlags {
     /// The time without a request after which a preview sleeps [default: 15m]
     #[arg(long, value_parser = seconds)]
     idle: Option<u64>,
-    /// The time without a deployment after which a preview ends [default: 7d]
+    /// The time without a deployment after which a preview is removed [default: 7d]
     #[arg(long, value_parser = seconds)]
     age: Option<u64>,
     /// Read a password from standard input; visitors then sign in as the user `preview`

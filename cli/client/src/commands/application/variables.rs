@@ -21,7 +21,7 @@ use crate::output::table::Table;
 /// Letters and digits, so that it needs no quoting in a URL. That is 238 bits.
 const GENERATED: usize = 40;
 
-/// List, set and generate the application's variables; a change makes a release
+/// List, set and generate the application's variables; a change starts a release
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct EnvCommand {
@@ -55,14 +55,14 @@ enum Action {
     Generate {
         #[command(flatten)]
         release: ReleaseFlags,
-        /// Also replace a present value
+        /// Also replace existing values
         #[arg(long)]
         force: bool,
         /// The variables
         #[arg(required = true)]
         names: Vec<String>,
     },
-    /// Store all variables of a file, beside those that are stored already
+    /// Add all variables of a file to the stored variables
     Import {
         #[command(flatten)]
         release: ReleaseFlags,

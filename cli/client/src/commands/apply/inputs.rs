@@ -41,13 +41,13 @@ pub struct InputFlags {
     /// Include services of this profile; may be repeated, '*' for all
     #[arg(long)]
     pub(super) profile: Vec<String>,
-    /// Create or update only this service and those that it depends on; may be repeated
+    /// Create or update only this service and its dependencies; may be repeated
     #[arg(long)]
     pub(super) service: Vec<String>,
-    /// Turn this relative path from a folder of a node into storage of the stack, with its content; may be repeated
+    /// Copy this relative path's folder on a node into the stack's storage; may be repeated
     #[arg(long, value_name = "PATH[=NODE:/FOLDER]")]
     pub(super) import: Vec<String>,
-    /// Ask the registries what the tags of all images stand for now; a moved tag is a change
+    /// Look up all image tags in their registries again; a tag that has moved counts as a change
     #[arg(long)]
     pub(super) pull: bool,
     /// Read no other files, and no variables of the environment

@@ -31,13 +31,13 @@ pub struct BuildFlags {
     /// Value of an ARG, NAME=VALUE, or NAME to copy the client's variable; may be repeated
     #[arg(long)]
     pub build_arg: Vec<String>,
-    /// Image whose steps may be used; may be repeated
+    /// Image to use as a cache source; may be repeated
     #[arg(long)]
     pub cache_from: Vec<String>,
     /// Parent cgroup of the steps
     #[arg(long)]
     pub cgroup_parent: Option<String>,
-    /// Microseconds of a period in which CPU time is limited
+    /// Period of the CPU quota, in microseconds
     #[arg(long)]
     pub cpu_period: Option<u64>,
     /// Microseconds of CPU time in each period
@@ -70,10 +70,10 @@ pub struct BuildFlags {
     /// Network of the steps: default, none, host or the name of one
     #[arg(long)]
     pub network: Option<String>,
-    /// Run all steps, also those whose results are known
+    /// Run all steps, without using the build cache
     #[arg(long)]
     pub no_cache: bool,
-    /// Build on another node, by its name or id, or by a label of it like disk=ssd; the node that is asked must be a manager
+    /// Build on another node, chosen by name, id or a label like disk=ssd; you must be connected to a manager
     #[arg(long, value_name = "NODE|KEY=VALUE")]
     pub on: Option<String>,
     /// Platform, like linux/amd64

@@ -24,7 +24,7 @@ enum Verb {
 /// Remove the build cache
 #[derive(Debug, Args)]
 struct PruneFlags {
-    /// Also what images have in common with the cache
+    /// Also remove cached layers that images use
     #[arg(short, long)]
     all: bool,
     /// Only some records: until=24h, id=ID or type=TYPE; may be repeated
@@ -33,7 +33,7 @@ struct PruneFlags {
     /// Do not ask
     #[arg(short, long)]
     force: bool,
-    /// Keep the latest used records up to this size
+    /// Keep the most recently used records, up to this size
     #[arg(long)]
     keep_storage: Option<String>,
 }

@@ -26,7 +26,7 @@ use crate::output::human::size;
 /// Copy files between a container and this machine
 #[derive(Debug, Args)]
 pub struct CopyFlags {
-    /// Give the files to the container's user, not to that of the source
+    /// Make the container's user own the files, instead of their owner in the source
     #[arg(short, long)]
     archive: bool,
     /// Follow a symbolic link at the end of the source

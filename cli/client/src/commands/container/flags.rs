@@ -132,7 +132,7 @@ pub struct ContainerFlags {
     /// Restart policy: no, on-failure[:N], always, unless-stopped
     #[arg(long, default_value = "no")]
     restart: String,
-    /// Remove the container when it ends
+    /// Remove the container when it exits
     #[arg(long)]
     pub rm: bool,
     /// Signal that stops the container

@@ -22,10 +22,10 @@ pub struct IsolationFlags {
     /// IPC namespace: none, private, shareable, container:NAME or host
     #[arg(long)]
     ipc: Option<String>,
-    /// How readily its memory is swapped, from 0 to 100
+    /// How readily the container's memory is swapped, from 0 to 100
     #[arg(long, allow_hyphen_values = true)]
     memory_swappiness: Option<i64>,
-    /// Do not kill its processes when memory runs out
+    /// Do not kill the container's processes when memory runs out
     #[arg(long)]
     oom_kill_disable: bool,
     /// Preference for being killed when memory runs out, from -1000 to 1000

@@ -31,8 +31,8 @@ pub struct RestartFlags {
     how: StopOptions,
     #[command(flatten)]
     environment: EnvironmentFlag,
-    /// Containers, or services of the Compose file here, whose tasks are replaced as in a release [default: all its
-    /// services that run]
+    /// Containers, or services of the Compose file here; a service's tasks are replaced as in a release [default: all
+    /// running services of the file]
     names: Vec<String>,
 }
 

@@ -85,7 +85,7 @@ pub enum Verb {
     Logs(logs::LogsCommand),
     /// List a container's processes; without a container, show the cluster
     Top(show::TopFlags),
-    /// Show what running containers use
+    /// Show the resource usage of running containers
     Stats(stats::StatsFlags),
     /// Change limits and the restart policy of containers
     Update(Box<update::UpdateFlags>),

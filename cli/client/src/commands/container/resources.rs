@@ -10,7 +10,7 @@ use crate::commands::set;
 /// Flags of `create`, `run` and `update`.
 #[derive(Debug, Default, Clone, PartialEq, Args)]
 pub struct ResourceFlags {
-    /// Weight of its use of block devices, from 10 to 1000
+    /// Relative weight for block I/O, from 10 to 1000
     #[arg(long)]
     blkio_weight: Option<u16>,
     /// Period of the CPU quota, in microseconds
@@ -25,22 +25,22 @@ pub struct ResourceFlags {
     /// CPU time of real-time processes in each period, in microseconds
     #[arg(long)]
     cpu_rt_runtime: Option<i64>,
-    /// Weight of its use of the CPU; the default is 1024
+    /// Relative weight for CPU time; the default is 1024
     #[arg(short, long)]
     cpu_shares: Option<i64>,
     /// CPU limit
     #[arg(long)]
     cpus: Option<f64>,
-    /// CPUs that it may use: 0-3 or 0,1
+    /// CPUs that the container may use: 0-3 or 0,1
     #[arg(long)]
     cpuset_cpus: Option<String>,
-    /// Memory nodes that it may use: 0-3 or 0,1
+    /// Memory nodes that the container may use: 0-3 or 0,1
     #[arg(long)]
     cpuset_mems: Option<String>,
     /// Memory limit
     #[arg(short, long)]
     memory: Option<String>,
-    /// Memory that it keeps when memory is short
+    /// Memory that the container keeps when the node is short of memory
     #[arg(long)]
     memory_reservation: Option<String>,
     /// Limit of memory and swap together; -1 for no limit of swap

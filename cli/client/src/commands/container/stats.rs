@@ -24,7 +24,7 @@ const SEARCH: Duration = Duration::from_secs(1);
 const HEADINGS: [&str; 8] =
     ["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "NET I/O", "BLOCK I/O", "PIDS"];
 
-/// Show what running containers use
+/// Show the resource usage of running containers
 #[derive(Debug, Args)]
 pub struct StatsFlags {
     /// Also show stopped containers
@@ -33,13 +33,13 @@ pub struct StatsFlags {
     /// json, or a text with fields such as {{.CPUPerc}}
     #[arg(long)]
     format: Option<String>,
-    /// Print one measurement and end
+    /// Print one measurement and exit
     #[arg(long)]
     no_stream: bool,
     /// Print complete ids
     #[arg(long)]
     no_trunc: bool,
-    /// The containers; all running ones without any
+    /// The containers [default: all running containers]
     #[arg(value_name = "CONTAINER")]
     containers: Vec<String>,
 }

@@ -25,7 +25,7 @@ const DEFAULT_INTERVAL: &str = "1m";
 
 #[derive(Debug, Subcommand)]
 pub enum FollowAction {
-    /// Have the cluster build and apply each new commit of a git repository, or change how
+    /// Have the cluster build and apply each new commit of a git repository, or change the settings for this
     Follow(Box<FollowFlags>),
     /// Deploy the newest commit of a followed repository again
     Retry {
@@ -38,7 +38,7 @@ pub enum FollowAction {
     Variables(settings::VariableFlags),
     /// List what the repository of a stack may do beyond the stack, or change it
     Rights(settings::RightFlags),
-    /// Deploy no further commit; the stack keeps running
+    /// Stop deploying new commits; the stack keeps running
     Unfollow {
         /// The stack
         stack: String,
@@ -57,7 +57,7 @@ pub enum FollowAction {
 pub struct FollowFlags {
     /// The stack
     stack: String,
-    /// The repository: https://HOST/PATH or git@HOST:PATH; like each option, it stays as it is unless it is given
+    /// The repository: https://HOST/PATH or git@HOST:PATH; if you omit it or an option, the stored value is kept
     url: Option<String>,
     #[command(flatten)]
     environment: EnvironmentFlag,
@@ -67,22 +67,22 @@ pub struct FollowFlags {
     /// A file or directory of the repository; may be repeated [default: its Compose file]
     #[arg(short, long)]
     file: Vec<String>,
-    /// Time between two looks at the repository; 0s for the webhook alone [default: 1m]
+    /// Interval at which the repository is polled; 0s to rely on the webhook alone [default: 1m]
     #[arg(long)]
     interval: Option<String>,
-    /// Let its files do all that an admin may; whoever can push is then root on all nodes
+    /// Give the repository's files the rights of an admin; anyone who can push is then root on all nodes
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     admin: Option<bool>,
-    /// Build no images: those of `build` sections come from a registry
+    /// Do not build; the images of `build` sections come from a registry
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     no_build: Option<bool>,
     /// Read a password or token for HTTPS from standard input
     #[arg(long)]
     password_stdin: bool,
-    /// Certificates of the authority that signs the HTTPS server's
+    /// File with the CA certificates that verify the HTTPS server
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// Keys of the SSH server, as ssh-keyscan prints them [default: the first key that it shows]
+    /// Host keys of the SSH server, as ssh-keyscan prints them [default: the key from the first connection]
     #[arg(long, value_name = "FILE")]
     known_hosts: Option<PathBuf>,
     /// A private key without a passphrase, for a server that refuses the stack's Ed25519 key

@@ -23,7 +23,7 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, Args)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct DeployFlags {
-    /// Store the variables of this file with the stack, in place of those that it has; may be repeated
+    /// Replace the stack's stored variables with the variables of this file; may be repeated
     #[arg(long, value_name = "FILE")]
     env_file: Vec<PathBuf>,
     /// Approve a right for this and all later commits, like port:8080; may be repeated
@@ -32,16 +32,16 @@ pub struct DeployFlags {
     /// This time, accept the loss that the plan lists under this name
     #[arg(long, value_name = "NAME")]
     accept_loss: Vec<String>,
-    /// This time, send the changes in this mounted path although containers have changed files there
+    /// This time, send the changes to this mounted path even if containers have changed files there
     #[arg(long, value_name = "PATH")]
     send_files: Vec<String>,
     /// Keep this mounted path as it is in the cluster, and send no more files to it
     #[arg(long, value_name = "PATH")]
     keep_data: Vec<String>,
-    /// From now on, leave the files in this mounted path that git did not track
+    /// From now on, keep this mounted path's files that git did not track
     #[arg(long, value_name = "PATH")]
     keep_files: Vec<String>,
-    /// Turn this relative path from a folder of a node into storage of the stack, with its content
+    /// Copy this relative path's folder on a node into the stack's storage
     #[arg(long, value_name = "PATH")]
     import: Vec<String>,
     /// This time, also undo manual changes
@@ -53,13 +53,13 @@ pub struct DeployFlags {
     /// This time, remove nothing
     #[arg(long, conflicts_with = "prune")]
     no_prune: bool,
-    /// This time, ask the registries what the tags of all images stand for now
+    /// This time, look up all image tags in their registries again
     #[arg(long)]
     pull: bool,
     /// This time, also build images whose inputs are unchanged, on the newest base images
     #[arg(long)]
     rebuild: bool,
-    /// This time, the limit for the services to converge, like 90s or 30m
+    /// Time limit for the services to converge in this deployment, like 90s or 30m
     #[arg(long)]
     timeout: Option<String>,
     /// Do not wait for the deployment

@@ -17,7 +17,7 @@ use crate::client::{Client, encode};
 pub struct FailureFlags {
     #[command(flatten)]
     times: TimeFlags,
-    /// Only failures whose cause or last lines match a regular expression
+    /// Only failures whose cause or last log lines match a regular expression
     #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
     grep: Option<String>,
     /// List each failure of a crash loop, not only its first and last

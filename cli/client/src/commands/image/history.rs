@@ -19,7 +19,7 @@ pub struct HistoryFlags {
     /// json, or a text with fields such as {{.Size}}
     #[arg(long)]
     format: Option<String>,
-    /// Print sizes and dates for people; --human=false for exact ones
+    /// Print sizes and dates in human-readable form; `--human=false` prints exact values
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1,
         default_missing_value = "true", require_equals = true)]
     human: bool,

@@ -65,7 +65,6 @@ enum Action {
     /// Show images in full, as JSON
     Inspect(inspect::KindFlags),
     /// Remove unused images
-    /// Remove unused images
     Prune {
         /// Also remove images with a name
         #[arg(short, long)]
@@ -149,7 +148,7 @@ pub struct LoadFlags {
     /// The archive [default: standard input]
     #[arg(short, long)]
     input: Option<PathBuf>,
-    /// Platform to load from images for several ones, like linux/amd64
+    /// Platform to load from a multi-platform image, like linux/amd64
     #[arg(long)]
     platform: Option<String>,
     /// Print only the names of the images

@@ -26,7 +26,7 @@ pub struct PushFlags {
     quiet: bool,
     /// The image, with its registry: REGISTRY/NAME[:TAG]
     image: String,
-    /// Nodes that get the image in place of its registry, from those that have it
+    /// Copy the image to these nodes instead of pushing it; they fetch it from the nodes that have it
     #[arg(conflicts_with_all = ["all_tags", "platform"])]
     nodes: Vec<String>,
 }

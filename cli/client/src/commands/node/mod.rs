@@ -89,10 +89,10 @@ enum Action {
     Drain {
         /// The node
         node: String,
-        /// Wait until all tasks have ended and their volumes have moved; fail if some stay
+        /// Wait until all tasks have stopped and their volumes have moved; fail if any remain
         #[arg(long)]
         wait: bool,
-        /// Move no volumes, as before a reboot: their tasks stay on the node
+        /// Keep volumes and their tasks on the node, for example before a reboot
         #[arg(long)]
         leave_volumes: bool,
     },
@@ -113,10 +113,10 @@ enum Action {
         #[arg(required = true)]
         nodes: Vec<String>,
     },
-    /// Take a server out of the cluster for good: move its tasks and volumes, demote it, and remove it. Connect to
-    /// another manager for this
+    /// Take a server out of the cluster for good: move its tasks and volumes, demote it, and remove it. Run this
+    /// against a manager other than that server
     Retire {
-        /// Leave the node's snapshots of volumes behind
+        /// Retire the node even if it has volume snapshots, which are left behind
         #[arg(long)]
         force: bool,
         /// The node
@@ -128,7 +128,7 @@ enum Action {
         /// The nodes
         #[arg(required = true)]
         nodes: Vec<String>,
-        /// Also when a node is not down
+        /// Remove a node even if it is not down
         #[arg(short, long)]
         force: bool,
     },

@@ -23,7 +23,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub enum ProtectionAction {
-    /// Bring a stack's data together, and give it a standby with automatic failover and nightly backups
+    /// Move a stack's data to one node, and give it a standby with automatic failover, and nightly backups
     Protect(policy::ProtectFlags),
     /// Show what the loss of a node, and of all nodes, would cost a stack
     Protection {
@@ -33,7 +33,7 @@ pub enum ProtectionAction {
         #[arg(long)]
         format: Option<String>,
     },
-    /// Save a stack at one moment, with its release, secrets and built images
+    /// Back up a stack as of one moment, with its release, secrets and built images
     Backup(points::BackupFlags),
     /// List the backups of a stack, or of all stacks that a target has
     Backups(points::ListFlags),

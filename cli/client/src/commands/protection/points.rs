@@ -59,19 +59,20 @@ pub struct ListFlags {
 pub struct RestoreFlags {
     #[command(flatten)]
     stack: StackName,
-    /// A backup's id; with --as also a snapshot, or `diverged` for what the last failover lost [default: the latest backup]
+    /// A backup's id. With `--as`, also a snapshot's name, or `diverged` for the data that the last failover lost
+    /// [default: the latest backup]
     #[arg(long, value_name = "ID", conflicts_with = "at")]
     from: Option<String>,
     /// Take the latest backup up to this time, like "2026-03-01 04:00"
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Make a copy without routes, ports and schedules, in place of any stack of this name
+    /// Restore as a copy with this name, without routes, ports and schedules; replaces any stack of this name
     #[arg(long = "as", value_name = "STACK")]
     into: Option<String>,
     /// Restore only this storage, by its name in the file, and keep the release; may be repeated
     #[arg(long, value_name = "STORAGE", conflicts_with = "into")]
     path: Vec<String>,
-    /// You have made sure that the lost node with the stack's data is off, and not only cut off
+    /// Confirm that the lost node with the stack's data is powered off, and not just unreachable
     #[arg(long)]
     node_is_off: bool,
     /// Do not ask before replacing data
@@ -86,10 +87,10 @@ struct JobFlags {
     /// The target [default: the stack's, or the only one]
     #[arg(long, alias = "to")]
     target: Option<String>,
-    /// End what is in progress: the stack stays as it is
+    /// Cancel the operation in progress; the stack stays as it is
     #[arg(long)]
     cancel: bool,
-    /// Do not wait for the end
+    /// Do not wait for the operation to finish
     #[arg(short, long)]
     detach: bool,
 }

@@ -30,10 +30,10 @@ const SETTLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_sec
 pub struct ProtectFlags {
     #[command(flatten)]
     stack: StackName,
-    /// Set the default for all namespaces and all stacks of `skep apply` that have no decision of their own
+    /// Set the default for all namespaces and all stacks of `skep apply` that have no setting of their own
     #[arg(long, conflicts_with_all = ["stack", "exclude", "live"])]
     default: bool,
-    /// End the protection, and the warning about data with one copy; existing backups stay
+    /// Turn off the protection, and the warning that data has only one copy; existing backups are kept
     #[arg(long)]
     off: bool,
     /// Copies on other nodes, up to 4 [default: 1, and with three managers a second one where a node has room]
@@ -45,10 +45,10 @@ pub struct ProtectFlags {
     /// auto or manual [default: auto with three nodes or more, if all data is in volumes]
     #[arg(long, value_name = "HOW")]
     failover: Option<String>,
-    /// An older standby takes over only on your command [default: 5m]
+    /// A standby that is further behind than this takes over only on your command [default: 5m]
     #[arg(long, value_name = "DURATION")]
     max_loss: Option<String>,
-    /// The longest freeze for a copy [default: 5s]
+    /// The longest time for which containers are frozen while their data is copied [default: 5s]
     #[arg(long, value_name = "DURATION")]
     max_pause: Option<String>,
     /// When backups are made, in cron's format, or never [default: "0 3 * * *"]
@@ -60,7 +60,7 @@ pub struct ProtectFlags {
     /// Where backups go [default: the one used before, or the only one]
     #[arg(long)]
     target: Option<String>,
-    /// Which scheduled backups stay, or all [default: daily=7,weekly=4,monthly=6]
+    /// Which scheduled backups to keep, or `all` [default: daily=7,weekly=4,monthly=6]
     #[arg(long, value_name = "COUNTS")]
     keep: Option<String>,
     /// Storage that needs no copy, by its name in the file; may be repeated

@@ -25,7 +25,7 @@ const WIREGUARD_PORT: u16 = 51820;
 /// Checks all servers first, and shows its plan. It can be run again after an interruption.
 #[derive(Debug, Args)]
 pub struct CreateFlags {
-    /// How many of the first servers become managers [default: 3 of three or more, else 1]
+    /// Number of managers; the first servers get this role [default: 3 with three or more servers, else 1]
     #[arg(long)]
     managers: Option<usize>,
     #[command(flatten)]
@@ -44,19 +44,19 @@ pub struct AddFlags {
 
 #[derive(Debug, Args)]
 struct JoinFlags {
-    /// Destinations for ssh, [USER@]HOST[:PORT]; the user is root, or needs no password for sudo
+    /// SSH destinations, [USER@]HOST[:PORT]; the user must be root, or have sudo without a password
     #[arg(required = true)]
     servers: Vec<Destination>,
     /// Interface over which nodes reach each other, such as eth1 [default: the one at which ssh arrives]
     #[arg(long)]
     interface: Option<String>,
-    /// Behind a cloud's NAT, use the addresses that ssh connects to [default: the private ones, where they work]
+    /// Behind a cloud's NAT, use the public addresses that ssh connects to [default: private addresses, if they work]
     #[arg(long, conflicts_with = "interface")]
     public_addresses: bool,
     /// Port on which managers listen for nodes
     #[arg(long, default_value_t = CLUSTER_PORT)]
     port: u16,
-    /// UDP port of the tunnels between nodes, if an application needs the usual one [default: 51820]
+    /// UDP port of the tunnels between nodes; change it if an application needs the default port [default: 51820]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     wireguard_port: Option<u16>,
     /// Keep each server's volumes on XFS in a file of this size, such as 40G, for shorter pauses of large databases

@@ -23,11 +23,11 @@ type Counts = BTreeMap<String, (u64, u64)>;
 
 /// Upgrade all nodes by SSH, one after the other and the managers last; containers keep running
 ///
-/// Stops at the first node that does not come back well, and puts its programs back. It can
-/// be run again after an interruption.
+/// The upgrade stops at the first node that does not come back healthy, and restores that node's previous programs. You
+/// can run the command again after an interruption.
 #[derive(Debug, Args)]
 pub struct UpgradeFlags {
-    /// Destinations for ssh of all nodes [default: their labels skep.ssh, else root@ADDRESS]
+    /// SSH destinations of all nodes [default: each node's label skep.ssh, else root@ADDRESS]
     servers: Vec<Destination>,
     #[command(flatten)]
     flags: Flags,

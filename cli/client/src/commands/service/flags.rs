@@ -67,7 +67,7 @@ struct Common {
     /// Memory to reserve
     #[arg(long)]
     reserve_memory: Option<String>,
-    /// How readily the kernel ends a task when memory runs out (-1000 to 1000)
+    /// How readily the kernel kills a task when memory runs out (-1000 to 1000)
     #[arg(long, allow_negative_numbers = true)]
     oom_score_adj: Option<i64>,
     /// When to replace finished tasks: none, on-failure, any

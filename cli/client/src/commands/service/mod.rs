@@ -116,7 +116,7 @@ enum Action {
         flags: TaskFlags,
     },
     Logs(logs::LogsFlags),
-    /// List the failures of a service's present and past tasks, with their causes and last lines
+    /// List the failures of a service's present and past tasks, with their causes and last log lines
     Failures {
         /// The service
         service: String,

@@ -56,8 +56,8 @@ pub struct ExecFlags {
 
 /// Run a command once, with the image, variables, secrets, volumes and networks of a service
 ///
-/// In the directory of a Compose file, these are what the file says now. The command gets none of the service's
-/// connections. Its output is printed, and its exit code is this command's.
+/// In the directory of a Compose file, these settings come from the file as it is now. The command receives none of the
+/// service's traffic. skep prints the command's output, and exits with the command's exit code.
 #[derive(Debug, Args)]
 pub struct RunFlags {
     /// Use the service as it is deployed, whatever the Compose file says

@@ -9,7 +9,7 @@ const NONE: &str = "none";
 
 #[derive(Debug, Args, Default)]
 pub struct RouteFlags {
-    /// Where the service answers, like shop.example.com or 'shop.example.com/api -> 3000'; may be repeated, or none
+    /// Route of the service, like shop.example.com or 'shop.example.com/api -> 3000', or `none`; may be repeated
     #[arg(long)]
     route: Vec<String>,
     /// Bounds of the number of tasks, like 2-10; or none

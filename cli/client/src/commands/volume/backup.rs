@@ -27,17 +27,17 @@ pub struct BackupArgs {
     /// The target [default: the volume's, or the only one]
     #[arg(long, value_name = "TARGET")]
     to: Option<String>,
-    /// End the backup or verification that is running
+    /// Cancel the backup or verification that is running
     #[arg(long, conflicts_with = "to")]
     cancel: bool,
-    /// Do not wait for the backup to end
+    /// Do not wait for the backup to finish
     #[arg(short, long)]
     detach: bool,
 }
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// List the backups of a volume, which need not exist any longer
+    /// List the backups of a volume, even if the volume no longer exists
     #[command(alias = "list")]
     Ls {
         /// The volume
@@ -54,7 +54,7 @@ enum Action {
     Rm {
         /// The volume
         volume: String,
-        /// Their ids
+        /// The ids of the backups
         #[arg(required = true)]
         ids: Vec<String>,
         /// The target [default: the volume's, or the only one]

@@ -42,31 +42,31 @@ enum Action {
         /// Print only names
         #[arg(short, long)]
         quiet: bool,
-        /// The named volumes of all nodes, and which copies are current
+        /// List the named volumes of all nodes, and show which copies are current
         #[arg(long)]
         cluster: bool,
     },
     /// Move a volume with its data and its tasks to another node
     ///
-    /// The data is copied while the tasks run. Then they stop, the rest is copied, and they start on that node. Volumes
-    /// that the same tasks use move too.
+    /// The data is copied while the tasks run. Then the tasks stop, the remaining changes are copied, and the tasks
+    /// start on the new node. Other volumes of these tasks move too.
     Move(moves::MoveArgs),
     /// Copy a volume as it is at this moment, on its node; list and remove such snapshots
     ///
-    /// Its containers are frozen for a moment. Volumes that the same tasks use get a snapshot too.
+    /// The volume's containers are frozen for a moment. Other volumes of the same tasks get a snapshot too.
     Snapshot(snapshot::SnapshotArgs),
     /// Back up a volume to a target now; list and verify its backups
     Backup(backup::BackupArgs),
     /// Replace the data of a volume by a backup or a snapshot, or restore one under another name
     ///
-    /// The data is fetched while the tasks run. Then they stop, and start again with it. What the volume contained
-    /// before is kept as a snapshot.
+    /// The data is fetched while the tasks run. Then the tasks stop, and start again with the restored data. The
+    /// volume's previous content is kept as a snapshot.
     Restore(recover::RestoreArgs),
     /// Continue on a standby copy, because the volume's node is lost
     ///
-    /// What was written since that copy is lost. If the node returns, its data is kept as a snapshot.
+    /// Writes since the standby's last update are lost. If the lost node comes back, its data is kept as a snapshot.
     Failover(recover::FailoverArgs),
-    /// Set labels for the backups and standbys of a volume, whatever its services say
+    /// Set labels for the backups and standbys of a volume; they override the labels from its services
     Set {
         /// The volume
         volume: String,
@@ -80,14 +80,14 @@ enum Action {
         volume: String,
         /// The node, to which you have copied the data
         node: String,
-        /// The node has no data: start with an empty volume
+        /// Start with an empty volume, if the node has no copy of the data
         #[arg(long)]
         empty: bool,
-        /// The node whose copy to give up, where replicas have one each
+        /// The node whose copy to give up, if each replica has its own copy
         #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
         instead_of: String,
     },
-    /// Give up a lost copy that no task waits for
+    /// Delete the managers' record of a lost volume that no task waits for
     Forget {
         /// The volume
         volume: String,

@@ -25,13 +25,13 @@ pub struct MoveArgs {
     /// The node to move it to
     #[arg(required_unless_present = "cancel", conflicts_with = "cancel")]
     node: Option<String>,
-    /// The node whose copy is meant, where replicas have one each
+    /// The node whose copy to use, if each replica has its own copy
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
-    /// End the move: the volume and its tasks stay on their node
+    /// Cancel the move; the volume and its tasks stay on their node
     #[arg(long)]
     cancel: bool,
-    /// Do not wait for the move to end
+    /// Do not wait for the move to finish
     #[arg(short, long)]
     detach: bool,
 }

@@ -46,7 +46,7 @@ pub struct FailoverArgs {
     /// Take a copy that is older than the volume's label skep.failover.max-loss allows
     #[arg(long)]
     accept_loss: bool,
-    /// End the finding about the last automatic failover instead
+    /// Do not fail over; clear the finding about the last automatic failover
     #[arg(long, conflicts_with_all = ["accept_loss", "cancel", "node_is_off"])]
     acknowledge: bool,
     #[command(flatten)]
@@ -55,13 +55,13 @@ pub struct FailoverArgs {
 
 #[derive(Debug, Args)]
 struct Common {
-    /// You have made sure that the volume's node is off, and not only cut off
+    /// Confirm that the volume's node is powered off, and not just unreachable
     #[arg(long)]
     node_is_off: bool,
-    /// End what is in progress: the volume stays as it is
+    /// Cancel the operation in progress; the volume stays as it is
     #[arg(long)]
     cancel: bool,
-    /// Do not wait for the end
+    /// Do not wait for the operation to finish
     #[arg(short, long)]
     detach: bool,
 }

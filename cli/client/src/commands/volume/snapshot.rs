@@ -22,7 +22,7 @@ pub struct SnapshotArgs {
     volume: Option<String>,
     /// The snapshot's name [default: the time]
     name: Option<String>,
-    /// The node whose copy is meant, where replicas have one each
+    /// The node whose copy to use, if each replica has its own copy
     #[arg(long)]
     node: Option<String>,
 }
@@ -32,7 +32,7 @@ enum Action {
     /// List the snapshots on all nodes
     #[command(alias = "list")]
     Ls {
-        /// Only those of this volume
+        /// Only list the snapshots of this volume
         volume: Option<String>,
         /// json, or a text with fields such as {{.Name}}
         #[arg(long)]
@@ -46,7 +46,7 @@ enum Action {
         /// The snapshots
         #[arg(required = true)]
         names: Vec<String>,
-        /// The node, where several have a snapshot of that name
+        /// The node, if several nodes have a snapshot of the same name
         #[arg(long)]
         node: Option<String>,
     },

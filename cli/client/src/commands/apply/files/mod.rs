@@ -30,13 +30,13 @@ const MAX_ROUNDS: usize = 10;
 /// What to do with files that containers have changed
 #[derive(Debug, Default, Args)]
 pub struct FileFlags {
-    /// Send the changes in this mounted path although containers have changed files there; yours replace theirs
+    /// Send your changes to this mounted path even if containers have changed files there; your versions win
     #[arg(long, value_name = "PATH")]
     pub(super) send_files: Vec<String>,
     /// Keep this mounted path as it is in the cluster, and send no more files to it
     #[arg(long, value_name = "PATH")]
     pub(super) keep_data: Vec<String>,
-    /// From now on, leave the files in this mounted path that you lack and git did not track; send your other changes
+    /// From now on, keep this mounted path's files that git did not track, even if you lack them; send other changes
     #[arg(long, value_name = "PATH")]
     pub(super) keep_files: Vec<String>,
 }

@@ -20,7 +20,8 @@ use crate::output::table::Table;
 
 /// Move services from a running Swarm, with their networks, secrets, configs, images and volumes
 ///
-/// Shows its plan and asks first. Each service is down from its stop in the Swarm until it runs here.
+/// The command shows its plan and asks first. Each service is down from the moment it stops in the Swarm until it runs
+/// in this cluster.
 #[derive(Debug, Args)]
 pub struct SwarmFlags {
     /// Services or stacks [default: all]
@@ -28,13 +29,14 @@ pub struct SwarmFlags {
     /// Docker on a manager of the Swarm: the path of its socket, or ssh://USER@HOST
     #[arg(long, value_name = "ADDRESS", default_value = "/var/run/docker.sock")]
     from: String,
-    /// Docker on another of its nodes; may be repeated [default: ssh://root@ and the node's address]
+    /// Address of Docker on another node of the Swarm; may be repeated [default: ssh://root@ and the node's address]
     #[arg(long, value_name = "NODE=ADDRESS")]
     docker: Vec<String>,
-    /// The node here that takes over volumes, labels and constraints; may be repeated [default: the one of that name]
+    /// Map a Swarm node to the node here that takes over its volumes, labels and constraints; may be repeated
+    /// [default: the node of the same name]
     #[arg(long, value_name = "NODE=NODE")]
     to: Vec<String>,
-    /// A volume whose data is not taken; may be repeated
+    /// Do not copy the data of this volume; may be repeated
     #[arg(long, value_name = "VOLUME")]
     empty: Vec<String>,
     /// Remove the services here, and start them in the Swarm again, with the data that they had there
