@@ -29,25 +29,25 @@ A value is stored in a form that all releases read, so `inspect` shows `24h` for
 
 ## Mistakes
 
-A key that is unknown, misplaced or nearly right gets a warning that names the right one. `skep doctor` and the
-dashboard report those that services, their volumes, nodes, claims and Ingresses have. Labels and `x-` keys of other
-programs get no warning, nor does an `x-` key at the top of a file, where anchors are.
+skep warns about a key that is unknown, misplaced or misspelt, and names the right key if it can. `skep doctor` and the
+dashboard report these mistakes on services, their volumes, nodes, claims and Ingresses. Labels and `x-` keys of other
+programs get no warning. Neither does an `x-` key at the top of a file, because YAML anchors are defined there.
 
 These mistakes are refused:
 
 - A misspelt or misplaced `allow`, `basic-auth` or `forward-auth`, which would leave a route open.
-- A misspelt option that would be the name of a route, like `skep.route.ports=8080`. If a route is meant, write its
-  scheme: `skep.route.auth=https://sso`.
-- Another proxy's password or allow list beside a route that has none of skep's.
-- Labels for backups and standbys in `docker volume create` that cannot take effect: they are misspelt, the volume has
-  options or no name, or there is no cluster. `docker compose up` gets a warning instead.
+- A misspelt option that skep would read as the name of a further route, like `skep.route.ports=8080`. If you do mean a
+  route, write its scheme: `skep.route.auth=https://sso`.
+- A password or an allow list for another proxy, on a service that has routes but none of skep's guards.
+- Labels for backups and standbys in `docker volume create` that cannot take effect, because they are misspelt, the
+  volume has options or no name, or there is no cluster. `docker compose up` gets a warning instead.
 
-A service that has such a mistake already keeps running, and can be scaled and updated.
+If an existing service already has one of these mistakes, it keeps running, and you can still scale and update it.
 
 ## Editors
 
 [compose.schema.json](../compose.schema.json) is a JSON Schema of the `x-` keys and labels of Compose files. It allows
-all other keys. With the YAML language server, a file names it in a comment:
+all other keys. To use the schema with the YAML language server, name it in a comment in your Compose file:
 
 ```yaml
 # yaml-language-server: $schema=PATH/compose.schema.json
@@ -59,13 +59,14 @@ const SECTIONS: [(&str, &str, &[Object]); 5] = [
     ("Keys of Compose files", "", &[Object::ComposeService, Object::ComposeDeploy]),
     (
         "Labels of services",
-        "In a Compose file they stand under `deploy.labels`; in Kubernetes they are annotations of the workload. See\n\
-         [routes](routes.md), [autoscaling](scaling.md), [volumes](volumes.md) and [backups](volume-backups.md).",
+        "In a Compose file, put these labels under `deploy.labels`. In Kubernetes, they are annotations of the\n\
+         workload. See [routes](routes.md), [autoscaling](scaling.md), [volumes](volumes.md) and\n\
+         [backups](volume-backups.md).",
         &[Object::Service],
     ),
     (
         "Labels of volumes",
-        "They are also parameters of a StorageClass, and `skep volume set` sets them. See\n\
+        "You can also set these labels with `skep volume set`, or as parameters of a StorageClass. See\n\
          [backups](volume-backups.md) and [standbys](standbys.md).",
         &[Object::Volume],
     ),

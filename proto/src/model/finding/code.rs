@@ -49,7 +49,8 @@ codes! {
     "Managers and nodes" {
         /// The managers have no leader. Containers run, but nothing can be changed.
         NoLeader(Cluster): "failed",
-        /// Managers are missing, and no further one may fail.
+        /// Some managers are unreachable. If one more fails, the managers lose their quorum, and nothing can be
+        /// changed.
         QuorumAtRisk(Cluster): "failed",
         /// A manager answers, but lacks changes from over ten seconds ago.
         ManagerLagging(Node): "failed",
@@ -57,22 +58,23 @@ codes! {
         /// volumes it has.
         NodeDown(Node, Cluster): "failed",
         /// The leader has no heartbeats from a node, but does not replace its tasks yet.
-        NodeSilent(Node, Cluster): "warning; failed for more than two",
-        /// A node is down, and another one of its name is ready: the host has probably joined again.
+        NodeSilent(Node, Cluster): "warning; failed for more than two nodes",
+        /// A node is down, and another node with the same name is ready. The host has probably joined again.
         NodeSuperseded(Node): "failed",
     }
     "Checks that nodes and the leader repeat" {
-        /// The check `storage`: little space is free below the daemon's root, or it cannot be read or written.
+        /// The check `storage`: the disk of the daemon's root directory has little free space, or cannot be read or
+        /// written.
         NodeStorageLow(Node, Cluster): "warning or failed",
-        /// The check `inodes`: few are free below the daemon's root.
+        /// The check `inodes`: the disk of the daemon's root directory has few free inodes.
         NodeInodesLow(Node, Cluster): "warning or failed",
-        /// The check `memory`: little is available.
+        /// The check `memory`: the node has little memory available.
         NodeMemoryLow(Node, Cluster): "warning or failed",
         /// The check `oom`: the kernel has killed a process of a task or a build in the last ten minutes.
         NodeOutOfMemory(Node, Cluster): "failed; warning for a build, or at a task's own limit",
-        /// The check `processes`: a container or the node can start few more.
+        /// The check `processes`: a container or the node is close to its limit on the number of processes.
         NodeProcessesLow(Node, Cluster): "warning or failed",
-        /// The check `tunnel`: nothing arrives from a node that is ready.
+        /// The check `tunnel`: no traffic arrives through the tunnel from another node, although that node is ready.
         NodeTunnelClosed(Node, Cluster): "failed",
         /// The check `path MTU`: the path to another node loses full-size packets, so the node sends smaller ones.
         NodeMtuLowered(Node, Cluster): "warning",
@@ -80,9 +82,9 @@ codes! {
         NodeDiskSlow(Node, Cluster): "warning; failed if a flush hangs",
         /// The checks `kernel`, `overlayfs` and `cgroups`: the kernel lacks something that containers need.
         NodeKernelUnsuitable(Node, Cluster): "warning or failed",
-        /// The check `clock`: it differs from the manager's.
+        /// The check `clock`: the node's clock differs from the manager's clock.
         NodeClockSkewed(Node, Cluster): "warning from 10 s; failed from 60 s",
-        /// The check `certificate`: the node has not renewed its own in time.
+        /// The check `certificate`: the node has not renewed its certificate in time.
         NodeCertificateExpiring(Node, Cluster): "warning or failed",
         /// The check `link`: a node reaches its manager only by a detour, or loses its session again and again.
         NodeLinkUnstable(Node, Cluster): "warning",
@@ -113,7 +115,7 @@ codes! {
         ServiceCannotStart(Service): "failed",
         /// A task has failed, or tasks keep failing.
         ServiceCrashing(Service): "failed",
-        /// A container keeps ending with exit code 0, and is restarted each time.
+        /// A container keeps exiting with code 0, and is restarted each time.
         ServiceRestarting(Service): "warning",
         /// A container fails its health check, and keeps running.
         ServiceUnhealthy(Service): "failed; warning while a task serves",
@@ -128,7 +130,7 @@ codes! {
         PodsNotReady(Service): "warning",
         /// A Job of Kubernetes was stopped at its deadline.
         JobFailed(Service): "failed",
-        /// Its only running tasks are on nodes that are silent, or whose daemon is away.
+        /// All running tasks of a service are on nodes that are silent, or whose daemon does not answer.
         ServiceMayNotBeRunning(Service): "warning",
         /// An update has waited a minute for a dependency. The previous version serves.
         UpdateAwaitsDependency(Service): "warning; failed once it is paused",
@@ -138,9 +140,9 @@ codes! {
         RollbackPaused(Service): "failed",
         /// The managers have undone a failed update within the last hour.
         UpdateRolledBack(Service): "warning",
-        /// The last release of a stack has failed within the last hour, and its services were put back.
+        /// The last release of a stack has failed within the last hour, and its services were rolled back.
         ReleaseUndone(Stack): "warning",
-        /// Schedules wait for over an hour, because a leader's clock was ahead.
+        /// Scheduled jobs may not run for over an hour, because a leader's clock was ahead.
         ScheduleAhead(Cluster): "failed",
     }
     "Routes and certificates" {
@@ -150,78 +152,86 @@ codes! {
         PortTaken(Service): "failed; warning if the program listens only on loopback",
         /// The stored labels of a service's routes cannot be read. The paths that they name answer 503.
         RoutesUnreadable(Service): "failed",
-        /// At least 5 requests, and 20 %, got 5xx in about the last minute.
+        /// In about the last minute, at least 20 % of a route's requests got a 5xx status, and at least 5 requests did.
         RouteFailing(Route): "failed; warning if the service is scaled to 0",
         /// A route leads to a port on which its service does not listen. Only `skep doctor` checks this.
         RoutePortClosed(Route): "warning",
         /// A route answers 503 because it lacks something, such as a secret. Only the first route of a service or
         /// Ingress is named.
         RouteClosed(Route): "failed",
-        /// An Ingress has a guard that skep does not apply, so it may be open to anybody.
+        /// An Ingress has a guard that skep does not apply, so its routes may be open to anybody.
         IngressGuardIgnored(Document): "failed",
         /// A certificate could not be ordered or renewed.
         CertificateOrderFailed(Certificate): "warning; failed with less than a week left",
         /// `skep route renew --revoke` has not succeeded yet.
         CertificateNotRevoked(Certificate): "failed",
-        /// A certificate from a secret, which skep does not renew, ends within two weeks.
+        /// A certificate from a secret expires within two weeks. skep does not renew certificates from secrets.
         CertificateExpiring(Certificate): "warning; failed with less than three days left",
         /// A certificate from a secret has expired, or clients refuse it.
         CertificateInvalid(Certificate): "failed",
-        /// A host has DNS records that are not this cluster's, so they do not follow the nodes.
+        /// A host has DNS records that do not belong to this cluster, so skep does not update them when nodes fail or
+        /// come back.
         DnsRecordsForeign(Route): "warning",
-        /// The DNS provider does not read or change the records of a host. Only the first host is named.
-        DnsRecordsFailing(Route): "warning; failed if they lead to a node that is no way in",
+        /// skep cannot read or change a host's records at the DNS provider. Only the first host is named.
+        DnsRecordsFailing(Route): "warning; failed if the records lead to a node that gets no clients",
         /// A ready node gets no clients: its gateway does not answer the leader, or it has no address for DNS.
         NodeNoWayIn(Node): "warning",
-        /// No node can be put into DNS, none has the floating address, or both wait after a restore.
+        /// No node can be put into the DNS records, or no node with a working gateway has the floating address. The
+        /// finding also appears after a restore of the managers, while skep maintains neither the records nor the
+        /// address.
         NoWayIn(Cluster): "failed; warning after a restore",
-        /// A node cannot take the floating address, or its command for that fails.
+        /// A node cannot take the floating address, or the program of `--floating-command` fails on the node.
         FloatingAddressFailing(Node): "warning; failed on the node that has the lease",
     }
     "Volumes and standbys" {
-        /// Services of a stack, or a task and its successor, have used one name on different nodes.
+        /// Services of a stack, or a task and its replacement, have used the same volume name or path on different
+        /// nodes. Each of these nodes has its own copy of the data.
         StorageSplit(Volume, HostPath): "warning",
-        /// A volume's labels protect nothing, because another node has a volume of that name, or its name changes.
+        /// A volume's labels for backups and standbys have no effect, because another node has a volume of the same
+        /// name, or because the name is a template whose value changes.
         VolumeNameAmbiguous(Volume): "failed",
-        /// A volume that is to have standbys is on a node that was removed from the cluster.
+        /// A volume that should have standbys is on a node that was removed from the cluster.
         VolumeNodeRemoved(Volume): "failed; warning during a failover or restore",
-        /// Another node took a volume over after the backup from which the managers were restored, and tasks use the
-        /// older copy.
+        /// The managers were restored from a backup, and another node had taken a volume over since that backup. Tasks
+        /// now use the older copy of the volume.
         VolumeDiverged(Volume): "failed",
         /// A failover or a restore has failed.
         VolumeRecoveryFailed(Volume): "failed; warning if the volume is still on its node",
-        /// A volume has failed over automatically, and may lack its last writes. It stays until it is acknowledged.
+        /// A volume has failed over automatically, and may lack its last writes. The finding stays until you
+        /// acknowledge it.
         VolumeFailedOver(Volume): "warning",
-        /// Automatic failover depends on one machine: there are fewer than three managers, and one has the volume or
-        /// its standby.
+        /// Automatic failover depends on one machine: the cluster has fewer than three managers, and a manager holds
+        /// the volume or its standby.
         VolumeLeaseAtRisk(Volume): "warning",
-        /// A volume has fewer standbys than it is to have.
+        /// A volume has fewer standbys than it should have.
         StandbyMissing(Volume): "failed",
         /// Copying to a standby fails.
         StandbyNotUpdated(Volume): "failed",
-        /// A standby's copy is much older than its interval. Beyond `skep.failover.max-loss` it would not take over by
-        /// itself.
+        /// A standby's copy is much older than the interval between its rounds. If the copy is older than
+        /// `skep.failover.max-loss`, the standby does not take over by itself.
         StandbyBehind(Volume): "failed; warning within that limit",
         /// A standby's node is down or silent. The node has a finding of its own.
         StandbyDown(Volume): "warning",
-        /// A volume has a standby, but no backup. A standby also copies `DROP TABLE`.
+        /// A volume has a standby, but no backup. A standby does not replace a backup, because it also copies mistakes
+        /// such as `DROP TABLE`.
         StandbyWithoutBackup(Volume): "warning",
-        /// Data has neither a standby nor a backup on another node, or an image that no registry has is on one node.
+        /// Data has neither a standby nor a backup on another node, or an image exists on only one node and in no
+        /// registry.
         DataHasOneCopy(Stack, Volume): "warning",
-        /// A protected stack lacks a standby for some of its data, or a backup target. Or the claims of a namespace have
-        /// backups, and its Secrets and other objects have none.
+        /// A protected stack has no backup target, or some of its data has no standby. The finding also appears if the
+        /// claims of a namespace have backups, but its Secrets and other objects have none.
         ProtectionIncomplete(Stack): "warning",
         /// A node has more volumes than it reports, so tasks may start elsewhere without their data.
         VolumesUnreported(Node): "failed",
     }
     "Backups" {
         /// The last backup has failed.
-        BackupFailed(Volume, Stack, ManagerState): "failed; warning for one that you asked for",
-        /// No backup has succeeded for the longest interval of the schedule and two hours.
+        BackupFailed(Volume, Stack, ManagerState): "failed; warning for a backup that you started by hand",
+        /// No backup has succeeded within the schedule's longest interval plus two hours.
         BackupOverdue(Volume, Stack, ManagerState): "failed",
         /// The last backup has the files, but its dump is missing or may be incomplete.
         BackupIncomplete(Volume, Stack): "warning",
-        /// The backups are damaged, or the target was away when they were verified.
+        /// The backups are damaged, or the target was unreachable when they were verified.
         BackupVerificationFailed(Volume, Stack, ManagerState): "failed",
         /// A volume that is in use had a schedule of backups, and has none now.
         BackupsEnded(Volume): "warning",
@@ -231,13 +241,13 @@ codes! {
         StackRestoreWaits(Stack): "failed",
         /// The last restore of a stack has failed within the past hour.
         StackRestoreFailed(Stack): "warning",
-        /// A volume has a schedule, but no target that exists.
+        /// A volume has a backup schedule, but it has no backup target, or its target does not exist.
         BackupTargetMissing(Volume): "failed",
         /// Volumes of one task have the same schedule, but are saved at different moments because their targets differ.
         BackupsApart(Volume): "warning",
-        /// The target is on the volume's own node.
+        /// A volume's backup target is on the same node as the volume.
         BackupOnSameNode(Volume): "warning",
-        /// The cluster was restored from a backup, and writes to no target.
+        /// The cluster was restored from a backup, and does not write to its backup targets until backups are resumed.
         BackupsPaused(ManagerState): "failed",
     }
     "Stacks, settings and stored documents" {
@@ -245,8 +255,8 @@ codes! {
         RepositoryUnreadable(Stack): "warning; failed after 15 minutes",
         /// Deploying a commit has failed.
         CommitNotDeployed(Stack): "failed; a warning for 15 minutes while it is tried again",
-        /// A stack that a token, a repository or a namespace's account may deploy has a host or a volume that
-        /// [belongs](tokens.md#owners) to another stack too.
+        /// A stack has a host or a volume that also [belongs](tokens.md#owners) to another stack. This is reported for
+        /// stacks that a token, a repository or a namespace's account may deploy.
         OwnershipConflict(Stack): "warning",
         /// The messages for a webhook do not arrive.
         WebhookFailing(Document): "failed",

@@ -1,7 +1,7 @@
 //! Unsupported keys of a service, each with an alternative.
 
 const ONLY_APPLY: &str = "`stack deploy` does not support it: use `skep apply`";
-pub const NO_MAC: &str = "it has no effect: on networks of the cluster it follows from the task's address";
+pub const NO_MAC: &str = "it has no effect: on cluster networks, the MAC address is derived from the task's IP address";
 
 /// Refused, because the service would otherwise differ from the file. `skep apply` reads some of them before it looks
 /// here, and ignores those in [`HARMLESS`].
@@ -9,7 +9,7 @@ pub const REFUSED: &[(&str, &str)] = &[
     ("annotations", ONLY_APPLY),
     ("blkio_config", "limits of block devices are not supported by skep yet: remove it"),
     ("cgroup", ONLY_APPLY),
-    ("cgroup_parent", "the cgroups of tasks are the node's: set limits under deploy.resources"),
+    ("cgroup_parent", "the node manages the cgroups of tasks: set limits under deploy.resources"),
     ("cpu_count", "use deploy.resources.limits.cpus"),
     ("cpu_percent", "use deploy.resources.limits.cpus"),
     ("cpu_period", ONLY_APPLY),
@@ -28,7 +28,7 @@ pub const REFUSED: &[(&str, &str)] = &[
     ("mem_swappiness", ONLY_APPLY),
     ("memswap_limit", ONLY_APPLY),
     ("models", "AI models are not supported by skep: run the model as a service of its own"),
-    ("oom_kill_disable", "a task that exceeds its memory is ended: raise deploy.resources.limits.memory"),
+    ("oom_kill_disable", "a task that exceeds its memory is killed: raise deploy.resources.limits.memory"),
     ("post_start", ONLY_APPLY),
     ("pre_stop", ONLY_APPLY),
     (
@@ -37,7 +37,7 @@ pub const REFUSED: &[(&str, &str)] = &[
     ),
     ("runtime", "the node chooses the runtime: remove it"),
     ("storage_opt", "limits of the writable layer are not supported by skep yet: remove it"),
-    ("use_api_socket", "mount the socket under volumes"),
+    ("use_api_socket", "mount Docker's socket under the service's volumes instead"),
     ("userns_mode", ONLY_APPLY),
     ("uts", ONLY_APPLY),
     ("volumes_from", "declare a volume under volumes and mount it in both services"),
@@ -50,12 +50,12 @@ pub const HARMLESS: &[(&str, &str)] = &[
     ("external_links", "it has no effect: services on one network reach each other by their own names"),
     ("isolation", "it has no effect on Linux"),
     ("mac_address", NO_MAC),
-    ("oom_kill_disable", "it has no effect, as with Docker on cgroup v2: a task that exceeds its memory is ended"),
+    ("oom_kill_disable", "it has no effect, as with Docker on cgroup v2: a task that exceeds its memory is killed"),
 ];
 
 /// Ignored with a warning; `docker stack deploy` ignores them as well.
 pub const WITHOUT_EFFECT: &[(&str, &str)] = &[
-    ("attach", "it has no effect: logs are read by `skep service logs`"),
+    ("attach", "it has no effect: read the logs with `skep service logs`"),
     ("develop", "it has no effect in a cluster"),
 ];
 

@@ -11,9 +11,9 @@ use crate::reader::Options;
 const RECORD: &str = "SKEP_RECORD=1 cargo test -p skep-manifest --lib reference";
 
 const INTRODUCTION: &str = "\
-What `skep apply` and `skep stack deploy` do with each key of a service. The page is generated from their answers to the
-examples, so another value of a key may be refused, with its reason. [Compose keys](compose.md) explains what
-differs from one host, and [settings](settings.md) has the `x-` keys and labels of skep.";
+What `skep apply` and `skep stack deploy` do with each key of a service. Each row shows how the two commands treat the
+example. They may refuse another value of the same key, and then say why. [Compose keys](compose.md) explains what
+differs from Compose on one host, and [settings](settings.md) has the `x-` keys and labels of skep.";
 
 const NAMES: &str = "compose.md#names";
 const PORTS: &str = "compose.md#ports";
