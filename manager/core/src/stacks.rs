@@ -17,7 +17,7 @@ const MAX_PLANS: usize = 8;
 
 /// One stack with its planner, and the state in which its steps take effect. Only the leader's futures ever wait.
 pub trait Executor {
-    /// Of the latest version of the state.
+    /// The index of the latest version of the state.
     fn index(&self) -> u64;
 
     fn now(&self) -> Timestamp;
@@ -32,7 +32,7 @@ pub trait Executor {
     fn execute(&mut self, actions: Vec<Action>, resolve: Resolve) -> impl Future<Output = Vec<Result<(), Failure>>>;
 }
 
-/// Plans and executes while that makes progress. Returns when to plan again without a change.
+/// Plans and executes as long as that makes progress. Returns when to plan again if the state does not change.
 pub async fn settle(executor: &mut impl Executor) -> Option<Timestamp> {
     let mut may_be_outdated = true;
     for _ in 0..MAX_PLANS {
@@ -49,7 +49,8 @@ pub async fn settle(executor: &mut impl Executor) -> Option<Timestamp> {
         };
         // A refusal is reported only when nothing else succeeds: another step may remove its cause.
         if let Err(failures) = execute(executor, plan).await {
-            // Another stack may have taken a port meanwhile, which the next plan does without.
+            // The plan may be outdated, for example if another stack has taken a port in the meantime. Plan once more
+            // before reporting.
             if std::mem::take(&mut may_be_outdated) && executor.index() != planned {
                 continue;
             }
@@ -78,7 +79,7 @@ async fn report(executor: &mut impl Executor, failures: Vec<Failure>) {
     let _ = execute(executor, StackPlan { actions, ..StackPlan::default() }).await;
 }
 
-/// Fails if no step succeeds, with the refusals that another attempt would get too.
+/// Executes a plan. If no step succeeds, it fails with the refusals that are not transient.
 async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Vec<Failure>> {
     let StackPlan { actions, resolve, .. } = plan;
     let (mut has_progress, mut failures) = (false, Vec::new());
@@ -96,8 +97,8 @@ async fn execute(executor: &mut impl Executor, plan: StackPlan) -> Result<(), Ve
     if has_progress { Ok(()) } else { Err(failures) }
 }
 
-/// Whether two neighbouring steps may run at the same time. A network's subnets are checked against those that earlier
-/// ones were given.
+/// Whether two neighbouring steps may run at the same time. Networks are created one by one, because the subnets of
+/// each are checked against the subnets of the earlier ones.
 fn are_independent(a: &Step, b: &Step) -> bool {
     let is_service =
         |step: &Step| matches!(step, Step::CreateService(_) | Step::UpdateService(..) | Step::RestoreService { .. });

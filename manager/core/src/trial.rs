@@ -18,7 +18,7 @@ use crate::view::View;
 
 pub struct StateCopy {
     state: Arc<State>,
-    /// The ids of a copy are never stored.
+    /// A seeded generator is enough, because the ids of a copy are never stored.
     ids: StdRng,
 }
 

@@ -218,7 +218,7 @@ pub fn task_counts(service: &Service, state: &State) -> TaskCounts {
         running: u64::from(count.running)
             - lost.iter().filter(|row| row.is_running()).count() as u64
             - idle.count() as u64,
-        // In a total outage, 0 of 0 would look like a service that is off.
+        // Lost tasks are subtracted unless all are lost: 0 of 0 would look like a service that is switched off.
         desired: if is_global && desired > lost.len() as u64 { desired - lost.len() as u64 } else { desired },
         completed: match service.spec.mode {
             ServiceMode::ReplicatedJob { total_completions, .. } if is_restored => total_completions,

@@ -8,7 +8,7 @@ use skep_proto::model::{Network, Service, ServiceSpec};
 use super::networks;
 use crate::store::State;
 
-/// Checks the addresses that a spec adds. Its networks have their ids.
+/// Checks the fixed addresses that a spec adds. The spec's networks must already be resolved to ids.
 pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Result<(), ControlError> {
     for (target, address) in fixed(spec).filter(|new| !old.into_iter().flat_map(fixed).any(|known| known == *new)) {
         let why = match target.parse().ok().and_then(|id| state.networks().get(id)) {
@@ -22,7 +22,7 @@ pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Re
     Ok(())
 }
 
-/// The other services that have one of its addresses.
+/// Returns the other services that have one of the spec's fixed addresses.
 pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
     fixed(spec)
         .filter_map(|(target, address)| owner(spec, &*networks::find(state, target).ok()?, address, state))
@@ -50,7 +50,7 @@ fn owner<'a>(spec: &ServiceSpec, network: &Network, address: IpAddr, state: &'a 
     others.find(|other| fixed(&other.spec).any(|own| own == (&id, address)))
 }
 
-/// Each with its network.
+/// Returns the fixed addresses of a spec, each with its network.
 fn fixed(spec: &ServiceSpec) -> impl Iterator<Item = (&String, IpAddr)> {
     spec.task.networks.iter().flat_map(|on| on.fixed_addresses().map(move |address| (&on.target, address)))
 }

@@ -9,10 +9,10 @@ use crate::store::{Change, Kind, State};
 
 /// Longest path of a document in bytes: three names of Kubernetes, 253 characters each.
 const PATH_BYTES: usize = 768;
-/// What managers of earlier releases can decode.
+/// The size of the largest document that managers of earlier versions of skep can decode.
 const EARLIER_DOCUMENT_BYTES: usize = 1000 * 1024;
 
-/// Version 0 creates the document.
+/// Returns the change that writes a document. A document with version 0 is created.
 pub fn put(document: &Document, state: &State) -> Result<Change, ControlError> {
     let (path, size) = (&document.path, document.content.0.len());
     let invalid = |text: String| Err(ControlError::InvalidArgument(text));
@@ -30,13 +30,13 @@ pub fn put(document: &Document, state: &State) -> Result<Change, ControlError> {
     Ok(Change::update(document))
 }
 
-/// Version 0 removes any.
+/// Returns the change that removes a document at version `at`. Version 0 removes it at any version.
 pub fn remove(id: DocumentId, at: Version, state: &State) -> Result<Change, ControlError> {
     check_managers(state)?;
     Ok(Change::Delete { kind: Kind::Document, id: id.0, if_version: at.0 })
 }
 
-/// An earlier release stops when it reads a document in the log.
+/// Refuses until all managers support documents. A manager of an earlier version stops when it reads one in the log.
 fn check_managers(state: &State) -> Result<(), ControlError> {
     if state.supports(Feature::Documents) {
         return Ok(());

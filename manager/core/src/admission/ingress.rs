@@ -10,7 +10,8 @@ use skep_proto::model::{Cluster, Meta, Network, NetworkId, NetworkSpec};
 use super::networks;
 use crate::store::{Change, Group, INGRESS, State};
 
-/// The changes that create a routing mesh. One of them concerns the cluster's record, which others change too.
+/// Returns the changes that create a routing mesh. They include an update of the cluster's record, which other writers
+/// change too.
 pub fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Group, ControlError> {
     networks::check(spec)?;
     check(spec)?;

@@ -1,11 +1,13 @@
-//! Admission: whether a change may be written, and what is written for it. Pure functions of the state and the change.
+//! Admission decides whether a change may be written, and what is written for it. It consists of pure functions of the
+//! state and the change.
 //!
 //! ```text
 //! any API, the leader's planners -> control -> admission -> Raft -> store
 //! the plan of a release ----------> trial ---> admission ---------> a copy of the store
 //! ```
-//! It refuses only what a change adds, so that a stored object can still be scaled and removed. The store checks again
-//! what two concurrent changes could both take.
+//!
+//! Admission refuses only what a change adds, so that a stored object can still be scaled and removed. The store checks
+//! again for anything that two concurrent changes could both take.
 
 pub mod addresses;
 pub mod documents;

@@ -12,7 +12,7 @@ use crate::store::{Change, INGRESS, State};
 /// Names of networks that every node has for itself.
 const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
 
-/// The allocator gives it its subnets.
+/// Returns the change that creates a network. The allocator assigns its subnets later.
 pub fn create(id: NetworkId, spec: NetworkSpec, state: &State) -> Result<Change, ControlError> {
     Ok(Change::create(&created(id, spec, state)?))
 }

@@ -1,4 +1,4 @@
-//! Published ports, against the table of their [`owners`].
+//! Checks published ports against the table of their [`owners`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,15 @@ use crate::allocator::owners::{Owner, gateway_ports, number, owners};
 use crate::orchestrator::clearance::Cause;
 use crate::store::{Refusal, State, gateway_conflict};
 
-/// They release a port when their service moves here, and nodes report that seconds later. So they refuse nothing.
+/// Docker's own programs. They release a port when its service moves to skep, but nodes report that only seconds later.
+/// So a port is never refused because of them.
 const DOCKER_PROGRAMS: [&str; 2] = ["dockerd", "docker-proxy"];
 
 /// Refuses a port that the spec adds, and that has an owner.
 pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, cause: Cause, state: &State) -> Result<(), ControlError> {
     let is_workload = spec.annotations.labels.contains_key(DOCUMENT_LABEL);
-    // A node protects its programs itself. So they stop no rollback, no workload whose Service asks for the port, and
-    // no service whose own task may be that program.
+    // A node protects the ports of its own programs anyway. So a program does not block a rollback, a workload whose
+    // Service asks for the port, or a service whose own task may be that program.
     let was_on_host = old.is_some_and(|old| old.task.networks.iter().any(|network| network.target == "host"));
     let heeds_programs = cause == Cause::Change && !is_workload && !was_on_host;
     for (port, owner) in conflicts(spec, old, state) {
@@ -82,7 +83,7 @@ pub fn conflicts<'a, 's>(
     pairs.filter(excludes).collect()
 }
 
-/// The services that stand between the spec and its ports, or between its routes and the ports of the gateway.
+/// Returns the services that hold a port of the spec, or a port that the gateway needs for the spec's routes.
 pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
     let mut found = Vec::from_iter(conflicts(spec, None, state).into_iter().map(|(_, owner)| owner));
     if spec.has_routes() && !state.has_routes() {
@@ -97,7 +98,7 @@ pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
     services.collect()
 }
 
-/// The ports of a spec that open something that `old` has not opened.
+/// Returns the ports of `spec` that open something that `old` has not opened.
 pub fn added<'a>(spec: &'a ServiceSpec, old: Option<&ServiceSpec>) -> Vec<&'a PortConfig> {
     let key = |port: &PortConfig, address| (port.protocol, port.published.ok_or(port.target), port.mode, address);
     let known = BTreeSet::from_iter(old.into_iter().flat_map(ServiceSpec::ports).map(|port| key(port, port.address)));

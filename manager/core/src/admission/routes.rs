@@ -1,4 +1,4 @@
-//! Routes, and the paths that stay closed after their service is removed.
+//! Checks routes, and keeps guarded paths closed after their service is removed.
 //!
 //! | a [`ClosedRoute`] is | when |
 //! |---|---|
@@ -20,19 +20,19 @@ use skep_proto::model::{Document, DocumentId, Meta, Service, ServiceSpec};
 use crate::store::{Change, State};
 
 pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Result<(), ControlError> {
-    // Another release has stored these labels, and their paths answer 503.
+    // Accept faulty labels that are unchanged. Another version of skep has stored them, and their paths answer 503.
     if old.is_some_and(|old| old.has_routes_of(spec)) && spec.routing().fault.is_some() {
         return Ok(());
     }
     crate::gateway::check(spec, state).map_err(ControlError::InvalidArgument)
 }
 
-/// The services that have one of its hosts and paths.
+/// Returns the services that have a route with the same host and path as a route of `spec`.
 pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
     spec.routes().iter().flat_map(|route| state.route_owners(route)).collect()
 }
 
-/// The changes that go with the removal of a service.
+/// Returns the changes to closed paths that accompany the removal of a service.
 pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
     if !state.supports(Feature::Stacks) {
         return Vec::new();
@@ -45,17 +45,17 @@ pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
         Change::update(&Document { id, meta, path: Kind::ClosedRoute.path("", &id.to_string()), content })
     };
     let changes = routes.served.iter().filter_map(|route| match (route.has_guard(), route.group.is_empty()) {
-        // The rule of a stored Ingress keeps its path itself, until the Ingress is deleted.
+        // The rule of a stored Ingress keeps its path by itself, until the Ingress is deleted.
         (true, false) if labels.contains_key(DOCUMENT_LABEL) => None,
         (true, _) => Some(close(route.clone().into())),
-        // The path of a group may have had the guard of another member.
+        // The path of a group stays closed, because another member of the group may have guarded it.
         (false, false) => None,
         (false, true) => closed(&route.address(), state).map(Change::delete),
     });
     changes.chain(routes.closed.iter().cloned().map(close)).collect()
 }
 
-/// The changes that go with an update.
+/// Returns the changes that delete the closed paths of the routes that an update drops.
 pub fn open_dropped(old: &Service, spec: &ServiceSpec, state: &State) -> Vec<Change> {
     if old.spec.has_routes_of(spec) {
         return Vec::new();
@@ -65,7 +65,7 @@ pub fn open_dropped(old: &Service, spec: &ServiceSpec, state: &State) -> Vec<Cha
     dropped.iter().filter_map(|address| closed(address, state)).map(Change::delete).collect()
 }
 
-/// For `skep route rm`.
+/// Opens a closed path, for `skep route rm`.
 pub fn open(address: &str, state: &State) -> Result<Change, ControlError> {
     if let Some((_, service)) = state.routes().find(|(route, _)| route.address() == address) {
         let name = &service.spec.annotations.name;
@@ -82,7 +82,7 @@ pub fn closed<'a>(address: &str, state: &'a State) -> Option<&'a Document> {
     state.documents().get(id_of(address)).map(|document| &**document)
 }
 
-/// An address may be longer than the name of a document.
+/// Derives the id of a closed path from a hash, because its address may be longer than the name of a document.
 fn id_of(address: &str) -> DocumentId {
     DocumentId(u128::from_be_bytes(*Sha256::digest(address).first_chunk().expect("a digest has 32 bytes")))
 }

@@ -27,7 +27,7 @@ pub fn create_config(id: ConfigId, spec: ConfigSpec) -> Result<Change, ControlEr
     Ok(Change::create(&Config { id, meta: Meta::default(), spec }))
 }
 
-/// Checks what both kinds have in common.
+/// Checks what secrets and configs have in common.
 fn check(
     kind: &'static str,
     annotations: &Annotations,

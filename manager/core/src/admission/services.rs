@@ -44,7 +44,7 @@ pub fn inherit_ports(new: ServiceId, spec: ServiceSpec, state: &State) -> Result
 fn created(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State) -> Result<Service, ControlError> {
     // `service run` makes a job of a service's spec.
     if let Some(original) = spec.annotations.labels.get(RUN_OF_LABEL) {
-        // Elsewhere its host paths would be other folders.
+        // On another node, the original's host paths would be different folders.
         if let Some(storage) = state.services().named(original).and_then(|original| original.spec.storage.as_ref())
             && !storage.nodes.is_empty()
         {
@@ -71,7 +71,8 @@ fn created(id: ServiceId, mut spec: ServiceSpec, cause: Cause, state: &State) ->
     })
 }
 
-/// `applied` is `None` for a client, which may not know all fields of the spec.
+/// Returns the changes that update a service. `applied` is `None` for an update by a client, which may not know all
+/// fields of the spec.
 pub fn update(
     applied: Option<Cause>,
     old: &Service,
@@ -80,7 +81,7 @@ pub fn update(
 ) -> Result<Group, ControlError> {
     let cause = cause_of(applied, &update);
     let service = changed_for(applied, old, update, state)?;
-    // A rollback returns to the time when the path was closed.
+    // A rollback restores the state in which the path was closed, so it opens nothing.
     let opened = if cause == Cause::Change { routes::open_dropped(old, &service.spec, state) } else { Vec::new() };
     Ok([vec![Change::update(&service)], opened].concat().into())
 }
@@ -90,7 +91,8 @@ pub fn remove(service: &Service, state: &State) -> Group {
     [vec![removal], routes::close_guarded(service, state)].concat().into()
 }
 
-/// A client's removal. The document that the service was made from goes too, or it would make the service again.
+/// Removes a service at a client's request. The document that the service was made from is removed too, or the service
+/// would be created again.
 pub fn remove_for_client(service: &Service, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
     let document = service.spec.annotations.labels.get(DOCUMENT_LABEL).and_then(|id| id.parse().ok());
     let document = document.and_then(|id| state.documents().get(id));
@@ -137,7 +139,7 @@ pub fn changed_for(
         .restore(&mut spec);
         if applied.is_none() {
             keep_image_names(&mut spec, &old.spec);
-            // Docker's settings of an update take the place of the manifest's.
+            // Update settings from a Docker client replace the settings of the manifest.
             if let Some(order) = &mut spec.order
                 && spec.update != old.spec.update
             {
@@ -161,7 +163,8 @@ pub fn changed_for(
     });
     crate::autoscale::canary::on_update(&mut service, &spec, cause != Cause::Change, state);
     service.clearance = clearance::on_write(Some(old), &spec, cause, state);
-    // A step that has failed stays the reason why nothing happens.
+    // Keep the status of a pre-deploy step that has begun or failed, because it explains why the update does not
+    // proceed.
     if service.clearance.and_then(|own| own.pre_deploy).is_some_and(|run| run != PreDeployRun::default()) {
         service.update_status.clone_from(&old.update_status);
     }
@@ -169,7 +172,8 @@ pub fn changed_for(
     Ok(service)
 }
 
-/// The Pod Security levels for a service of a stack. One that was made from a manifest is judged by that.
+/// Returns the Pod Security levels for a service of a stack. Returns `None` for a service that was made from a
+/// manifest, because the manifest is checked instead.
 pub fn pod_security(spec: &ServiceSpec, state: &State) -> Option<Policy> {
     let labels = &spec.annotations.labels;
     if spec.dialect() == Dialect::Kubernetes {
@@ -209,7 +213,8 @@ fn cause_of(applied: Option<Cause>, update: &ServiceUpdate) -> Cause {
     if update.rollback { Cause::Rollback { has_completed: false } } else { applied.unwrap_or(Cause::Change) }
 }
 
-/// Docker's clients add `:latest` with any update, which must not replace the tasks.
+/// Keeps the name of an image to which a Docker client has only added `:latest`. Clients do so with every update, and
+/// that must not replace the tasks.
 fn keep_image_names(spec: &mut ServiceSpec, old: &ServiceSpec) {
     for (container, before) in spec.task.containers.iter_mut().zip(&old.task.containers) {
         if container.image == skep_proto::reference::with_default_tag(&before.image) {
@@ -218,8 +223,8 @@ fn keep_image_names(spec: &mut ServiceSpec, old: &ServiceSpec) {
     }
 }
 
-/// Clients send no credentials with an update, except with `--with-registry-auth`; the present ones stay in force
-/// for their registry.
+/// Keeps the stored credentials for an image's registry. Clients send credentials with an update only with
+/// `--with-registry-auth`.
 fn keep_registry_auth(spec: &mut ServiceSpec, old: &Service, from_previous: bool) {
     let source = match &old.previous {
         Some(previous) if from_previous => &previous.spec,

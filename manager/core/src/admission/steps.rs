@@ -1,4 +1,4 @@
-//! The steps of stacks. The leader, a dry run and the tests all get their changes here.
+//! Turns the steps of stacks into changes. The leader, dry runs and tests all use this code.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use super::{documents, ingress, lookup, networks, secrets, services};
 use crate::orchestrator::clearance::Cause;
 use crate::store::{Change, Group, Kind, State};
 
-/// The changes of an action. They remove the documents that it consumes, so it takes effect once.
+/// Returns the changes of an action. They remove the documents that the action consumes, so that it takes effect only
+/// once.
 pub fn admit(action: Action, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
     let mut group = changes(action.step, state, rng)?;
     let removals = action.consumes.iter().map(|id| Change::Delete { kind: Kind::Document, id: id.0, if_version: 0 });
@@ -74,7 +75,8 @@ fn update(
     services::update(Some(cause), &old, ServiceUpdate::new(at, with_file_ids(spec, state)), state)
 }
 
-/// The file may be new in the same transaction. A reference that finds none is refused later, with its name.
+/// Looks up the ids of the spec's secrets and configs, which may be new in the same transaction. A reference to a
+/// missing one is refused later, by name.
 fn with_file_ids(mut spec: ServiceSpec, state: &State) -> ServiceSpec {
     for container in &mut spec.task.containers {
         for used in &mut container.secrets {
@@ -93,8 +95,8 @@ fn together(steps: Vec<Step>, state: &State, rng: &mut dyn RngCore) -> Result<Gr
         let group = changes(step, &next, rng)?;
         next = next.after(group.clone()).map_err(to_control_error)?;
         for change in group.changes {
-            // The removals of two services may close one route. The version between them is not known yet, so only the
-            // last write of a document counts.
+            // The removals of two services may close the same route. The document's version between the two writes is
+            // not known yet, so only the last write counts.
             match document_of(&change) {
                 Some(id) if !documents.insert(id) => {
                     all.retain(|earlier| document_of(earlier) != Some(id));
@@ -128,7 +130,8 @@ fn check_version(id: DocumentId, at: Version, state: &State) -> Result<(), Contr
     if has_changed { Err(ControlError::OutOfSequence) } else { Ok(()) }
 }
 
-/// A service that cannot take its ports does not delay the removals. Its own step reports the reason later.
+/// Removes the services `from`, and gives their ports to the services `to`. A service that cannot take its ports does
+/// not delay the removals; its own step reports the reason later.
 fn hand_over(
     from: &[ServiceId],
     to: Vec<ServiceSpec>,

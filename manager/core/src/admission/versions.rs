@@ -1,4 +1,4 @@
-//! What managers and nodes of earlier releases would drop or misread.
+//! Guards against settings that managers and nodes of earlier versions of skep would drop or misread.
 
 use skep_cluster::ControlError;
 use skep_proto::model::feature::Feature;
@@ -11,7 +11,7 @@ pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Re
     check_nodes(spec, old, state).and_then(|()| check_stored_by_all(spec, state))
 }
 
-/// A manager of an earlier release would drop the field.
+/// Stores the spec's `order` in a form that all managers keep. A manager of an earlier version would drop the field.
 pub fn store_order_for_all(spec: &mut ServiceSpec, state: &State) {
     if let Some(order) = &mut spec.order
         && !state.supports(Feature::Rollouts)
@@ -23,7 +23,7 @@ pub fn store_order_for_all(spec: &mut ServiceSpec, state: &State) {
     }
 }
 
-/// Refuses fields that a manager of an earlier release would drop.
+/// Refuses fields that a manager of an earlier version would drop.
 fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlError> {
     let is_new = |container: &ContainerSpec| {
         container.oom_score_adj != 0
@@ -53,7 +53,8 @@ fn check_stored_by_all(spec: &ServiceSpec, state: &State) -> Result<(), ControlE
 
 fn check_nodes(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Result<(), ControlError> {
     let Some(feature) = spec.compose_feature() else { return Ok(()) };
-    // A node that has joined since must not prevent updates; it publishes no port that has an address.
+    // An older worker that has joined since the service got the feature must not prevent updates. It publishes no port
+    // that has an address.
     let is_new = old.and_then(ServiceSpec::compose_feature) != Some(feature);
     let mut nodes = state.nodes().values().filter(|node| is_new || node.manager.is_some());
     match nodes.find(|node| !node.supports(Feature::Compose) && !node.description.hostname.is_empty()) {

@@ -1,4 +1,4 @@
-//! What Docker's clients must respect of the objects of Kubernetes.
+//! The rules of Kubernetes objects that Docker's clients must respect too.
 
 use skep_cluster::ControlError;
 use skep_proto::model::Document;

@@ -7,15 +7,15 @@ use skep_proto::model::{Network, NetworkId, Service};
 
 use crate::store::{Matching, State, Table};
 
-/// Follows the state by its differences. A new one finds everything.
+/// Each update reads only what has changed in the state. A new backlog therefore reads everything.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     seen: Table<Service>,
-    /// Those without a VXLAN identifier.
+    /// The networks without a VXLAN identifier.
     pub networks: Matching<Network>,
     /// Handles of services that have changed since a plan found them complete.
     pub services: BTreeSet<u32>,
-    /// By service, for the few that have any.
+    /// The fixed addresses by service handle, for the few services that have any.
     fixed: BTreeMap<u32, Vec<(NetworkId, IpAddr)>>,
 }
 
@@ -38,7 +38,8 @@ impl Backlog {
     }
 }
 
-/// Those of the previous spec too, for its tasks and for a rollback.
+/// Returns the fixed addresses of a service. They include the addresses of the previous spec, which its old tasks and a
+/// rollback need.
 fn fixed_addresses(service: &Service) -> Vec<(NetworkId, IpAddr)> {
     let specs = service.previous.iter().map(|old| &old.spec).chain([&service.spec]);
     let attachments = specs.flat_map(|spec| &spec.task.networks);

@@ -30,7 +30,7 @@ use crate::store::{Change, Group, Kind, Matching, NetworkRef, Reference, State, 
 
 /// VXLAN identifiers are allocated from here on, as by swarmkit. Lower ones are for manual use (RFC 7348: 24 bits).
 const FIRST_VNI: u32 = 4097;
-/// Tasks that get addresses in one round.
+/// The maximum number of tasks that get addresses in one round.
 const ROUND: usize = 2000;
 
 #[derive(Debug, Default)]
@@ -92,7 +92,8 @@ impl Allocator {
 }
 
 fn tasks(state: &State, allocations: &mut Allocations, plan: &mut Plan) {
-    // Impossible allocations count only once, when their reason is recorded, so that they do not block the others.
+    // An impossible allocation counts against the round only once, when its reason is recorded, so that it does not
+    // block the other tasks.
     let mut round = ROUND;
     for (handle, row) in state.unallocated() {
         match task(state, handle, row, allocations) {
@@ -168,7 +169,7 @@ fn pools6(cluster: &Cluster) -> Vec<IpNet> {
     if given.is_empty() { vec![unique_local(&cluster.id.0.to_be_bytes()).into()] } else { given }
 }
 
-/// Removes the services from `open` that are complete.
+/// Allocates the endpoints of the services in `open`, and removes from `open` the services that need nothing more.
 fn services(state: &State, open: &mut BTreeSet<u32>, allocations: &mut Allocations, plan: &mut Plan) {
     let mut ports = ports::Ports::of(state);
     open.retain(|handle| {

@@ -1,4 +1,4 @@
-//! The table of who has each port of the nodes.
+//! The table of the owners of the nodes' ports.
 
 use skep_proto::model::listener::Listener;
 use skep_proto::model::node::{ENCRYPTED_PORT, PEERS_PORT};
@@ -12,11 +12,11 @@ type Number = (Protocol, u16);
 #[derive(Clone, Copy)]
 pub enum Owner<'a> {
     Service(&'a Service, &'a PortConfig),
-    /// A Service of Kubernetes has it, even without pods.
+    /// A Kubernetes Service has the port as a node port, even while it has no pods.
     NodePort,
-    /// While a service has a route.
+    /// The gateway owns its ports while any service has a route.
     Gateway,
-    /// With what the cluster uses it for.
+    /// The cluster itself needs the port. The text says what for.
     Cluster(&'static str),
     Program(&'a Node, &'a Listener),
 }
@@ -38,7 +38,7 @@ pub fn owners(state: &State) -> impl Iterator<Item = (Number, Owner<'_>)> {
              /etc/skep/daemon.yml on every node, and restart skep there)",
         );
         let tunnels = node.description.wireguard.as_ref().map(|own| ((Protocol::Udp, own.port), tunnels));
-        // The report of a lost node cannot be corrected.
+        // Ignore the programs of a node that is not ready, because it cannot correct its last report.
         let listeners = if node.state == NodeState::Ready { &node.description.listeners[..] } else { &[] };
         let programs = listeners.iter().map(move |own| ((own.protocol, own.port), Owner::Program(node, own)));
         manager.into_iter().chain(tunnels).chain(programs)

@@ -45,9 +45,9 @@ pub(super) fn next_free(pools: &[IpNet], family: Family, size: u8, taken: &Claim
     None
 }
 
-/// The first free address after `cursor`, wrapping around once. Never returned are the subnet's own address (for IPv6,
-/// that of its routers: RFC 4291, section 2.6.1), the IPv4 broadcast address, and the gateway. The number of calls to
-/// `is_free` is at most the number of used addresses plus one.
+/// The first free address after `cursor`, wrapping around once. It never returns the subnet's own address (for IPv6,
+/// the anycast address of its routers: RFC 4291, section 2.6.1), the IPv4 broadcast address, or the gateway. The number
+/// of calls to `is_free` is at most the number of used addresses plus one.
 pub(super) fn next_address(
     subnet: &Subnet,
     cursor: Option<IpAddr>,

@@ -1,4 +1,4 @@
-//! Published ports of the routing mesh: the requested ones, and free ones for the others.
+//! Allocates the published ports of the routing mesh. A port gets the number that it requests, or else a free number.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ pub(super) fn none_free() -> String {
 
 pub(super) struct Ports<'a> {
     state: &'a State,
-    /// Read when the first number is chosen.
+    /// The ports that have an owner. They are read when the first number is chosen.
     taken: Option<BTreeSet<(Protocol, u16)>>,
 }
 

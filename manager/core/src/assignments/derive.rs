@@ -22,8 +22,8 @@ use super::{ClusterView, TaskFacts};
 const OPTION_ENCRYPTED: &str = "encrypted";
 const OPTION_MTU: &str = "com.docker.network.driver.mtu";
 
-/// What `node` is sent of a task that is assigned to it. A task stays assigned after its end, so that its container is
-/// kept until the task is removed.
+/// What `node` is sent of a task that is assigned to it. A task stays assigned after it has exited, so that its
+/// container is kept until the task is removed.
 pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Option<AssignedTask> {
     let service = task.service?;
     if task.node != Some(node) || task.state < TaskState::Assigned {
@@ -50,21 +50,24 @@ pub fn assigned(view: &dyn ClusterView, task: &TaskFacts, node: NodeId) -> Optio
     })
 }
 
-/// With `dnsrr` the names are the tasks' addresses anyway, and must stay so when replicas are added.
+/// Whether the service has a single task that owns the service's names. With `dnsrr` the names resolve to the tasks'
+/// addresses anyway, and must keep doing so when replicas are added.
 fn is_single(spec: &ServiceSpec) -> bool {
     spec.task.restarts_in_place
         && spec.mode == ServiceMode::Replicated { replicas: 1 }
         && spec.endpoint.as_ref().is_none_or(|endpoint| endpoint.mode == EndpointMode::Vip)
 }
 
-/// Routes may change without a new spec, so they are read from the service and not from the task's spec.
+/// Returns the ports on which a task must listen to count as ready. Routes may change without a new spec, so they are
+/// read from the service and not from the task's spec.
 fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
     if !may_start(view, task) || pre_deploy::is_step(task.spec_version) {
         return None;
     }
     let (service, is_new) = (view.service(task.service?)?, task.state < TaskState::Running);
     if service.spec_version == task.spec_version {
-        // A new service has no update, and may have taken its ports from one that was renamed.
+        // A new service has no update status, but counts as updating: it may have taken its ports from a renamed
+        // service.
         let is_updating = service
             .update_status
             .as_ref()
@@ -72,7 +75,8 @@ fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
         let awaited = AwaitedPorts::of(&service.spec, is_updating && is_new)?;
         return Some(if is_updating { awaited.with_pages(&service.spec) } else { awaited });
     }
-    // A task that is overtaken or rolled back keeps waiting, or it would count as ready without listening.
+    // A task whose spec was superseded or rolled back keeps waiting for its ports, or it would count as ready without
+    // listening.
     match &service.previous {
         Some(previous) if previous.spec_version == task.spec_version => AwaitedPorts::of(&previous.spec, is_new),
         Some(_) | None => AwaitedPorts::of(
@@ -82,7 +86,7 @@ fn awaited(view: &dyn ClusterView, task: &TaskFacts) -> Option<AwaitedPorts> {
     }
 }
 
-/// Whether its container has a start before it, or is starting.
+/// Whether the task's container has yet to start, is starting, or may be restarted in place.
 pub fn may_start(view: &dyn ClusterView, task: &TaskFacts) -> bool {
     let restarts = || task.service.and_then(|id| view.service(id)).is_some_and(|own| own.spec.task.restarts_in_place);
     task.state < TaskState::Running || (task.state == TaskState::Running && restarts())
@@ -95,19 +99,19 @@ pub fn is_echo(old: &TaskFacts, new: &TaskFacts) -> bool {
         && !new.state.is_terminal()
 }
 
-/// Whether the task has not ended and is not to stop. Only then does its node need the task's secrets.
+/// Whether the task has not terminated and has not been asked to stop. Only then does its node need the task's secrets.
 pub fn is_live(task: &AssignedTask) -> bool {
     task.desired <= TaskState::Running && !task.observed.is_terminal()
 }
 
-/// Whether a task that is to stop should first lose its new connections. When its service is removed, no other task
-/// takes over.
+/// Whether a task that must stop should first be withdrawn from new connections. A task of a removed service is not,
+/// because no other task takes over.
 pub fn may_drain(view: &dyn ClusterView, task: &TaskFacts) -> bool {
     let service_stays = || task.service.and_then(|id| view.service(id)).is_some_and(|service| !service.pending_delete);
     is_draining(view, task) && service_stays()
 }
 
-/// Whether a task that may have had connections is to stop.
+/// Whether a task that may have had connections has been asked to stop.
 pub fn is_draining(view: &dyn ClusterView, task: &TaskFacts) -> bool {
     task.desired > TaskState::Running
         && (task.state == TaskState::Running || (task.state == TaskState::Starting && is_reachable_early(view, task)))
@@ -118,10 +122,11 @@ pub fn is_placed(task: &TaskFacts, node: NodeId) -> bool {
     task.node == Some(node) && task.state >= TaskState::Assigned && !task.state.is_terminal()
 }
 
-/// What other nodes are sent of a task: from its assignment, so that it is reachable while it starts, until its end, so
-/// that its connections can drain. It receives new connections only while it runs and is not to stop.
+/// What other nodes are sent of a task. It is sent from its assignment on, so that it is reachable while it starts, and
+/// until it exits, so that its connections can drain. It receives new connections only while it runs and has not been
+/// asked to stop.
 ///
-/// A task without an address on a network is sent only when `by_mesh`.
+/// A task without an address on a network is sent only if `by_mesh` is set.
 pub fn endpoint(view: &dyn ClusterView, task: &TaskFacts, by_mesh: bool) -> Option<EndpointView> {
     let node = task.node?;
     if task.state < TaskState::Assigned || task.state.is_terminal() {
@@ -189,16 +194,19 @@ pub fn is_stranded(view: &dyn ClusterView, task: &TaskFacts) -> bool {
         && task.node.and_then(|node| view.node(node)).is_some_and(is_gone)
 }
 
-/// Names of a single task on a network: Compose's for its container, and the aliases that contain the slot.
+/// The names of a single task on a network: the name that Compose gives its container, and the aliases that contain the
+/// slot.
 fn own_names(view: &dyn ClusterView, task: &TaskFacts, network: NetworkId) -> Vec<String> {
     let service = task.service.filter(|_| !pre_deploy::is_step(task.spec_version));
     let Some(service) = service.and_then(|id| view.service(id)) else { return Vec::new() };
-    // The name of a member is its holder's, and a prepared task is not that yet.
+    // The name of a member belongs to the task that holds the member. A task that is only prepared does not hold it
+    // yet.
     if task.desired == TaskState::Ready && Order::of(&service.spec).members.is_some() {
         return Vec::new();
     }
     let of_compose = ComposeService::of(&service.spec).and_then(|own| own.numbered_name(task.slot));
-    // Most services have none, and this runs for each task: ids are read only where one is.
+    // This runs for each task, and most services have no alias with a template. So network ids are parsed only for
+    // attachments that have one.
     let with_template = service.spec.task.networks.iter().filter(|spec| spec.aliases.iter().any(|a| is_template(a)));
     let attachments = with_template.filter(|spec| spec.target.parse() == Ok(network));
     let mut templates = attachments.flat_map(|spec| &spec.aliases).filter(|alias| is_template(alias)).peekable();
@@ -221,8 +229,9 @@ fn container_name(view: &dyn ClusterView, task: &TaskFacts) -> Option<String> {
     })
 }
 
-/// Whether every node publishes ports of this service or routes to it, or did. Connections to these ports continue while the tasks of a
-/// removed service stop. New connections find no port, as nodes are no longer sent the service.
+/// Whether every node publishes ports of this service or routes to it, or did so until the service was removed.
+/// Connections to these ports continue while the tasks of a removed service stop. New connections find no port, because
+/// nodes are no longer sent the service.
 pub fn is_in_mesh(service: &Service) -> bool {
     service.endpoint.ports.iter().any(|port| port.mode == PublishMode::Ingress && port.published.is_some())
         || service.spec.order.is_some_and(|order| order.is_in_mesh)
@@ -264,7 +273,7 @@ pub fn service_view(service: &Service, networks: &BTreeSet<NetworkId>) -> Servic
         virtual_ips: vips.copied().collect(),
         aliases,
         ports: service.endpoint.ports.clone(),
-        // From the spec: the allocator has no port to allocate for them, so its copy may lack them.
+        // Read redirects from the spec. They need no allocation, so the allocator's copy of the spec may lack them.
         redirects: service.spec.endpoint.as_ref().map(|spec| spec.redirects.clone()).unwrap_or_default(),
     }
 }

@@ -46,7 +46,7 @@ pub trait ClusterView: Send + Sync {
     /// Raft index of the last applied entry.
     fn index(&self) -> u64;
     fn cluster(&self) -> Option<Arc<Cluster>>;
-    /// Whether all managers do.
+    /// Whether all managers support the feature.
     fn supports(&self, feature: Feature) -> bool;
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
@@ -68,7 +68,7 @@ pub trait ClusterView: Send + Sync {
     fn recorded_volumes(&self, _handle: u32) -> Vec<String> {
         Vec::new()
     }
-    /// Whether the service's stack [does](skep_proto::model::stack::Stack::distrusts_images).
+    /// Whether the service's stack [distrusts images](skep_proto::model::stack::Stack::distrusts_images).
     fn distrusts_images(&self, _service: ServiceId) -> bool {
         false
     }
@@ -98,15 +98,15 @@ pub trait ClusterView: Send + Sync {
     fn namespaces(&self) -> Vec<Arc<Document>> {
         Vec::new()
     }
-    /// All tasks of a node, ended ones included.
+    /// All tasks of a node, including terminated ones.
     fn tasks_on_node(&self, node: NodeId) -> Vec<TaskFacts>;
-    /// All tasks of a service, ended ones included.
+    /// All tasks of a service, including terminated ones.
     fn tasks_of_service(&self, service: ServiceId) -> Vec<TaskFacts>;
     /// The attachments of plain containers.
     fn tasks_without_service(&self) -> Vec<TaskFacts>;
     /// The spec that tasks with this key were created from.
     fn spec(&self, key: SpecKey) -> Option<Arc<AssignedSpec>>;
-    /// The service as it was when that spec began.
+    /// The service as it was when that spec came into force.
     fn service_as_of(&self, _key: SpecKey) -> Option<Arc<Service>> {
         None
     }

@@ -154,7 +154,7 @@ impl ClusterView for State {
         let shared = Self::spec(self, services.reference(key.service)?, key.version)?;
         let current = services.get(key.service)?;
         let mut service_labels = shared.service.spec.annotations.labels.to_labels();
-        // A route, which needs the task link, may have been added without a new spec.
+        // A route needs the task's link to its node, and may have been added without a new spec.
         let is_step = skep_proto::model::pre_deploy::is_step(key.version);
         if current.spec.has_routes() && !route::has_any(&service_labels) && !is_step {
             service_labels.insert(skep_proto::labels::ROUTE_LABEL.into(), String::new());

@@ -1,13 +1,13 @@
-//! Judges the update of a site by its answers. Pure.
+//! Judges the update of a site by its HTTP responses. Pure.
 //!
-//! | what shows | the update fails |
+//! | observation | the update fails |
 //! |---|---|
-//! | a new task answers a page with 500, which the old one answered | after [`GRACE`] |
-//! | with 502, 503 or 504, or not at all, as programs do while they start | after its start timeout |
+//! | a new task answers 500 for a page that the old task served | after [`GRACE`] |
+//! | it answers 502, 503 or 504, or not at all, as programs do while they start | after its start timeout |
 //! | visitors get clearly more errors than in the minute before the update | at once |
 //!
-//! While another service of the stack is starting, errors only prolong the watch. A service with data is not rolled back,
-//! because its new version may have converted that. Its update is paused.
+//! While another service of the stack is starting, errors only extend the monitoring period. A service with data is not
+//! rolled back, because its new version may have converted the data. Its update is paused instead.
 
 use std::time::Duration;
 
@@ -24,19 +24,20 @@ use crate::orchestrator::{self, in_place, phases, rollout};
 const GRACE: Duration = Duration::from_secs(10);
 /// A database without a health check counts as ready before it accepts connections.
 const WARM_UP: Duration = Duration::from_secs(60);
-/// Fewer requests before an update say nothing about the site's usual errors.
+/// The minimum number of requests before an update. Fewer say nothing about the site's usual error rate.
 const ENOUGH: u64 = 20;
 const FEWEST_FAILURES: u64 = 5;
-/// By how much the share of errors must have risen. Errors come in bursts, which an interval of confidence ignores.
+/// By how much the share of errors must have risen. Errors come in bursts, which a confidence interval ignores.
 const MARGIN: f64 = 0.05;
 
-/// A leader that was elected during an update does not know the requests before it, and assumes these.
+/// The requests that a leader assumes for the time before an update, if it was elected during the update and so does
+/// not know them.
 const ASSUMED: Tally = Tally { requests: 1000, failures: 100 };
 
 /// What the leader remembers of the last update of a service.
 pub struct Watch {
     version: u64,
-    /// `None` if another leader has begun the update.
+    /// The requests before the update; `None` if another leader began the update.
     before: Option<Tally>,
     /// The total of the service's requests when the new tasks began to count.
     mark: Option<Tally>,
@@ -44,7 +45,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Whether the recent requests still have the errors of this update. They must not excuse those of the next one.
+    /// Whether the recent requests still include the errors of this update, which was rolled back. These errors must
+    /// not excuse the errors of the next update.
     pub fn is_needed(&self, now: Timestamp) -> bool {
         self.rolled_back_at.is_some_and(|at| now < at.after(2 * LONG))
     }
@@ -56,7 +58,7 @@ pub fn is_watched(service: &Service) -> bool {
         && service.spec.update.as_ref().is_some_and(|update| update.failure_action != FailureAction::Continue)
 }
 
-/// The service after its update has failed, or its watch was prolonged.
+/// Returns the changed service if its update has failed, or if its monitoring period is extended.
 pub fn judge(input: &Input<'_>, watch: &mut Option<Watch>) -> Option<Service> {
     let Input { state, service, measured, now, .. } = *input;
     let new = |before| Watch { version: service.spec_version, before, mark: None, rolled_back_at: None };
@@ -77,7 +79,7 @@ pub fn judge(input: &Input<'_>, watch: &mut Option<Watch>) -> Option<Service> {
     let why = bad_page(input).or_else(|| more_errors(input, watch))?;
     if is_disturbed(input) {
         watch.mark = None;
-        // An update is watched for some time after the last decision.
+        // Recording a decision extends the monitoring period, which counts from the last decision.
         let text = format!("the update is watched longer, because another service is starting: {why}");
         let is_due = service.decision.as_ref().is_none_or(|last| now >= last.at.after(2 * INTERVAL));
         return is_due.then(|| Service { decision: Some(Decision { at: now, text }), ..service.clone() });
@@ -110,7 +112,8 @@ fn bad_page(input: &Input<'_>) -> Option<String> {
 fn more_errors(input: &Input<'_>, watch: &mut Watch) -> Option<String> {
     let Input { service, measured, now, .. } = *input;
     let total = measured.total();
-    // The first report after that may still have requests from the time without a task.
+    // Wait one reporting interval after a new task runs, because the first report may still include requests from the
+    // time without a task.
     let serves = input
         .running()
         .any(|row| row.spec_version == service.spec_version && now > Timestamp(row.updated_ms).after(INTERVAL));

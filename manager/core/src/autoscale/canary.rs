@@ -17,11 +17,12 @@ use crate::store::{State, TaskRow};
 const ENOUGH: u64 = 20;
 /// How many intervals a step waits for enough requests.
 const MAX_INTERVALS: u32 = 5;
-/// A stable task that makes no progress for this time, or was restarted this often, is what the update must repair.
+/// A stable task counts as broken if it makes no progress for this time, or was restarted this often. The update must
+/// then repair it.
 const STABLE_WAIT: Duration = Duration::from_secs(60);
 const STABLE_RESTARTS: usize = 2;
 
-/// Gives a service that gets `spec` its canary, and its previous spec for a rollback.
+/// Sets the canary of a service that is updated to `spec`, and the previous spec that a rollback would restore.
 pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, state: &State) {
     let is_new = service.spec.task != spec.task;
     let running = |version: u64| {
@@ -40,7 +41,8 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
         || (state.supports(Feature::Compose) && clearance::is_held(state, service))
         || earlier.is_some_and(|earlier| earlier > present && (rules.is_some() || (undoes_failures && present == 0)));
     if is_rollback {
-        // Only a return to the stable spec has tasks to keep requests on.
+        // A rollback keeps the canary only if it restores the stable spec, because only that spec has tasks that can
+        // keep the requests.
         let is_undone = !is_new || service.previous.as_ref().is_some_and(|previous| previous.spec.task == spec.task);
         service.canary =
             service.canary.filter(|canary| is_undone && (!is_new || canary.stable != service.spec_version));
@@ -56,7 +58,7 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
     }
 }
 
-/// The service after the next decision.
+/// Makes the next decision on a canary, and returns the changed service. Returns `None` if nothing is due.
 pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
     let Input { service, measured, now, .. } = *input;
     let decided =
@@ -104,7 +106,8 @@ pub fn judge(input: &Input<'_>, canary: Canary) -> Option<Service> {
     }
 }
 
-/// Whether the stable spec, of which no task runs, cannot be expected to. A sleeping service starts it when it wakes.
+/// Whether the stable spec, which has no running task, cannot be expected to get one. A sleeping service starts one
+/// when it wakes.
 fn is_stable_lost(input: &Input<'_>, canary: Canary) -> bool {
     let rows = input.state.rows_of_service(input.reference);
     let stable = rows.filter(|(_, row)| row.spec_version == canary.stable && row.desired != TaskState::Remove);
@@ -126,7 +129,7 @@ fn roll_back(service: &Service, text: String, now: Timestamp) -> Option<Service>
 }
 
 /// Whether the new version fails clearly more often. A plain threshold would roll back good releases while a database
-/// is ill.
+/// has problems.
 pub(super) fn is_worse(old: Tally, new: Tally) -> bool {
     let before = if old.requests == 0 { 0.0 } else { wilson(old, 1.0) };
     new.failures >= 3 && wilson(new, -3.0) > before + 0.01

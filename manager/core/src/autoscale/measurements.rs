@@ -15,19 +15,19 @@ const FRESH: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Measurements(BTreeMap<ServiceId, Measured>);
 
-/// Of one service.
+/// The measurements of one service.
 #[derive(Debug, Default)]
 pub struct Measured {
     routes: BTreeMap<String, RouteRecord>,
-    /// The last [`LONG`] of each node, oldest first.
+    /// Each node's loads during the last [`LONG`], oldest first.
     loads: BTreeMap<NodeId, VecDeque<Load>>,
-    /// The last [`SHORT`] of each task.
+    /// Each task's usage during the last [`SHORT`].
     tasks: BTreeMap<TaskId, VecDeque<(Timestamp, TaskUsage)>>,
     /// When a node last reported a request for a task, or an open stream.
     pub last_request: Option<Timestamp>,
     /// When a node with requests last lost its session. Its silence does not mean that it is idle.
     pub lost_at: Option<Timestamp>,
-    /// The canary that is counted, and the tallies of the old and the new version.
+    /// The start time of the canary that is counted, and the tallies of the old and the new version.
     release: (Timestamp, Tally, Tally),
 }
 
@@ -41,7 +41,7 @@ struct Load {
 #[derive(Debug, Default)]
 struct RouteRecord {
     total: Counts,
-    /// Two periods of half of [`LONG`]: their beginnings and counts.
+    /// Two periods, each half as long as [`LONG`], with their start times and counts.
     earlier: (Timestamp, Counts),
     current: (Timestamp, Counts),
     /// By node: the time of the report, and the requests in flight and held.
@@ -154,12 +154,12 @@ impl Measured {
         Some(TaskUsage { cpu: samples.iter().map(|(_, usage)| usage.cpu / samples.len() as u64).sum(), ..*latest })
     }
 
-    /// The requests of all its routes, since this manager has led.
+    /// The requests of all the service's routes since this manager became the leader.
     pub fn total(&self) -> Tally {
         Tally::of(self.routes.values().map(|route| route.total.clone()))
     }
 
-    /// The same in the last half minute or more.
+    /// The requests of all the service's routes in the last half minute or more.
     pub fn recent(&self, now: Timestamp) -> Tally {
         Tally::of(self.routes.values().map(|route| route.traffic(now).recent))
     }

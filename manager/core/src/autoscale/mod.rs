@@ -25,7 +25,7 @@ use self::rule::History;
 use crate::reconcile::{Env, Plan, Planner, Wakes};
 use crate::store::{Change, Group, Kind, ServiceRef, State, TaskRow, Touched};
 
-/// Between two looks at a service that has tasks.
+/// The interval at which a service with tasks is checked.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// What the dispatcher passes to the planner.
@@ -35,7 +35,7 @@ pub struct Reports {
     pub wakes: Arc<Wakes<ServiceId>>,
 }
 
-/// Its key is a service.
+/// The planner. Its key is a service.
 pub struct Autoscaler {
     reports: Arc<Reports>,
     histories: BTreeMap<ServiceId, History>,
@@ -79,7 +79,7 @@ impl Planner for Autoscaler {
                 || self.watches.contains_key(id)
                 || state.services().get(*id).is_some_and(|s| is_watched(s))
         };
-        // A canary's task that ends must not wait for the next look.
+        // When the task of a canary exits, the planner must react before the next periodic check.
         let of_tasks = touched.tasks.iter().filter_map(|task| state.services().at(task.service?));
         changed.filter(is_known).chain(of_tasks.filter(|service| service.canary.is_some()).map(|s| s.id)).collect()
     }
@@ -124,7 +124,7 @@ impl Planner for Autoscaler {
         let changed = service.canary.and_then(|canary| canary::judge(&input, canary)).or_else(|| {
             let wanted = wanted.map(|wanted| Autoscale { min: wanted.min_awake(), ..wanted })?;
             let (count, why) = rule::decide(&input, &wanted, replicas, history)?;
-            // Not an update, which would overwrite the previous spec and begin a canary again.
+            // Scaling is not done as an update, which would overwrite the previous spec and restart a canary.
             let mut scaled = (**service).clone();
             scaled.spec.mode = ServiceMode::Replicated { replicas: count };
             scaled.decision = Some(Decision { at: now, text: format!("scaled from {replicas} to {count}: {why}") });

@@ -20,18 +20,18 @@ const GROWTH: Duration = Duration::from_secs(15);
 /// A planner that has not run for this long was paused, and has not received the reports of that time yet.
 const ABSENCE: Duration = Duration::from_secs(5);
 
-/// What the planner remembers of a service. A new leader begins again, and so waits before it scales down.
+/// What the planner remembers of a service. A new leader starts without a history, and so waits before it scales down.
 #[derive(Debug)]
 pub struct History {
     began: Timestamp,
     last_look: Timestamp,
-    /// The greatest need since each time, so the needs descend.
+    /// The greatest number of tasks that was needed since each time, so the numbers descend.
     needs: VecDeque<(Timestamp, u64)>,
     /// The number of tasks before it last grew.
     base: (Timestamp, u64),
 }
 
-/// The tasks that a metric asks for, and its figures.
+/// The number of tasks that a metric asks for, and a text with the figures behind it.
 type Need = (u64, String);
 
 impl History {
@@ -39,12 +39,12 @@ impl History {
         Self { began: now, last_look: now, needs: [(now, replicas)].into(), base: (now, replicas) }
     }
 
-    /// The time since which the planner has looked at the service without a pause.
+    /// The time since which the planner has checked the service without a pause.
     pub fn watched_since(&self, now: Timestamp) -> Timestamp {
         if now.since(self.last_look) > ABSENCE { now } else { self.began }
     }
 
-    /// Records a need, and returns the greatest one of the window.
+    /// Records a needed number of tasks, and returns the greatest number within the window.
     fn peak(&mut self, need: u64, window: Duration, now: Timestamp) -> u64 {
         self.needs.retain(|(at, earlier)| *earlier > need && now.since(*at) < window);
         self.needs.push_back((now, need));
@@ -84,7 +84,7 @@ pub fn decide(input: &Input<'_>, wanted: &Autoscale, replicas: u64, history: &mu
     if now.since(history.base.0) >= GROWTH {
         history.base = (now, replicas);
     }
-    // More tasks would only wait too.
+    // While a task is pending, further tasks would only be pending too.
     let is_full = input.live().any(|row| row.state == TaskState::Pending);
     let grown = need.min(history.base.1.max(1) * 10);
     let count = if grown > replicas && !is_full { grown } else { peak.min(replicas) };
@@ -96,7 +96,8 @@ fn needs(input: &Input<'_>, wanted: &Autoscale, replicas: u64) -> Vec<Need> {
     let mut needs = Vec::new();
     if let Some(target) = wanted.requests {
         let [short, long] = [SHORT, LONG].map(|period| measured.in_flight(period, now));
-        // The long mean lags behind a load that has grown, and alone would undo the step that the short one took.
+        // The long mean lags behind a growing load. Used alone, it would undo the scaling that the short mean has
+        // caused.
         let load = if short >= 2.0 * (target * replicas) as f64 { short } else { long };
         let held = tasks_for(short, 0, target, replicas).min(replicas);
         let figures = format!("{load:.1} requests in flight, and the target is {target} for each task");
@@ -126,7 +127,8 @@ fn needs(input: &Input<'_>, wanted: &Autoscale, replicas: u64) -> Vec<Need> {
     needs
 }
 
-/// Tasks without a measurement count as idle for growing, and as at the target for shrinking.
+/// Returns the number of tasks that a load needs. Tasks without a measurement count as idle when scaling up, and as
+/// being at the target when scaling down.
 fn tasks_for(load: f64, missing: u64, target: u64, replicas: u64) -> u64 {
     let (least, present) = (load / target as f64, replicas as f64);
     let most = least + missing as f64;

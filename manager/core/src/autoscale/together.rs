@@ -1,7 +1,7 @@
 //! Puts the services of a stack to sleep in one change, and wakes them in one change. Pure.
 //!
-//! A *member* is a service with `skep.autoscale.together`. A member that has ended by itself, such as a migration, keeps
-//! its task, so waking does not run it again. `depends_on` orders the starts, as after a reboot.
+//! A *member* is a service with `skep.autoscale.together`. A member that has exited by itself, such as a migration,
+//! keeps its task, so waking does not run it again. `depends_on` orders the starts, as after a reboot.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ fn is_busy(state: &State, service: &Service) -> bool {
     let is_job = |one: &Service| one.spec.mode.is_job() || one.spec.annotations.labels.contains_key(RUN_OF_LABEL);
     let Some(stack) = service.spec.annotations.labels.get(STACK_LABEL) else { return false };
     let prefix = Kind::Release.path(stack, "");
-    // A release that cannot be read is a finding.
+    // A release that cannot be read is skipped here, and reported as a finding.
     let mut releases = state.documents().named_with_prefix(&prefix).filter_map(|one| one.read::<Release>().ok());
     releases.any(|release| release.state.is_open())
         || others_of_stack(state, &service.spec, is_job).any(|job| rows(state, job).any(TaskRow::is_live))

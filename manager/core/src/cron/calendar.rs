@@ -16,7 +16,8 @@ static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundl
 
 /// Days to search: two 29ths of February can be eight years apart, and a day of the week may be required as well.
 const MAX_DAYS: usize = 366 * 41;
-/// Hours, more than clocks are ever set forward or back: the order of civil times may differ from the real one by less.
+/// A number of hours that exceeds any clock change. Civil times that are further apart than this are in their real
+/// order.
 const SHIFT: i64 = 3;
 const EVERY_HOUR: u64 = (1 << 24) - 1;
 
@@ -77,7 +78,7 @@ impl Calendar {
         None
     }
 
-    /// The points in time of the hours around one, because those of another hour may come first.
+    /// The due times of the hours around `hour`. Near a clock change, a time of another hour may come first.
     fn around(&self, day: Date, hour: i8, by: RangeInclusive<i64>) -> impl Iterator<Item = Timestamp> {
         let hours = by.map(move |by| moved(day.at(hour, 0, 0, 0), by));
         hours.flat_map(|(day, hour)| self.in_hour(day, hour))
@@ -116,7 +117,7 @@ impl Calendar {
             AmbiguousOffset::Unambiguous { offset } => vec![offset],
             AmbiguousOffset::Fold { before, after } if is_hourly => vec![before, after],
             AmbiguousOffset::Fold { before, .. } => vec![before],
-            // The hours around it have points in time of their own.
+            // An hourly schedule needs no substitute for a skipped time, because the neighbouring hours are due anyway.
             AmbiguousOffset::Gap { .. } if is_hourly => Vec::new(),
             AmbiguousOffset::Gap { after, .. } => {
                 let earlier = after.to_timestamp(civil).ok();

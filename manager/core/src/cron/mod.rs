@@ -1,11 +1,12 @@
 //! Decides when a job with a schedule runs again.
 //!
 //! The labels of a service contain its schedule ([`skep_proto::model::schedule`]). Its record contains the time up to
-//! which all runs are decided ([`ScheduledRuns`]). [`plan`] checks the scheduled times since then. One change both
-//! requests a run and advances the record, and that change names the version it is based on. So no time is decided
-//! twice: two leaders would propose a change of the same version, and a clock that was set back finds the time before
-//! the one in the record. The store gives each run an iteration of its own; the orchestrator creates its tasks
-//! ([`job`]).
+//! which all runs are decided ([`ScheduledRuns`]). [`plan`] checks the scheduled times since then. The store gives each
+//! run an iteration of its own, and the orchestrator creates its tasks ([`job`]).
+//!
+//! No scheduled time is decided twice. One change both requests a run and advances the record, and it names the version
+//! that it is based on. So if two leaders propose it, only one succeeds. If a clock is set back, its time is earlier
+//! than the time in the record, and nothing is due.
 //!
 //! | a time is due and | decision |
 //! |---|---|

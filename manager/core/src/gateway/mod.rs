@@ -39,10 +39,10 @@ pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
         return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
     }
     check_filters_version(spec, state)?;
-    // The planner of Kubernetes objects does not choose its Secrets, and a route must not stop a workload. The gateway
-    // keeps such a route closed.
+    // Routes of Kubernetes workloads are not checked: their planner does not choose their Secrets, and a faulty route
+    // must not stop a workload. The gateway keeps a faulty route closed.
     let checked = if labels.contains_key(DOCUMENT_LABEL) { &[] } else { spec.routes() };
-    // A service keeps a wildcard that it has when the settings change, so that it can still be updated.
+    // A service keeps its existing wildcard route when the DNS settings change, so that it can still be updated.
     let is_new = |route: &Route| !state.routes_of(&route.host).iter().any(|(known, _)| known.needs_dns());
     let lacks_dns =
         |route: &&Route| route.needs_dns() && state.gateway().dns_for(&route.host).is_none() && is_new(route);
@@ -107,8 +107,8 @@ pub fn source(state: &State, host: &str) -> Tls {
     routes.into_iter().map(|(route, _)| &route.tls).max().cloned().unwrap_or(Tls::None)
 }
 
-/// A node of an earlier release runs no gateway while a route has later options ([`orders::settings`]). So the first such
-/// route is refused while that would end one.
+/// A node with an earlier version of skep runs no gateway while any route has options that it lacks
+/// ([`orders::settings`]). So the first route with these options is refused if it would stop a gateway.
 fn check_filters_version(spec: &ServiceSpec, state: &State) -> Result<(), String> {
     let Some(route) = spec.routes().iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
     if state.services().named(&spec.annotations.name).is_some_and(|stored| stored.routes() == spec.routes()) {

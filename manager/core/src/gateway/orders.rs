@@ -19,7 +19,8 @@ use crate::store::State;
 
 /// `None` if the node runs no gateway.
 pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
-    // An earlier gateway would take options for further routes, or let a broader route have the requests.
+    // The gateway of an earlier version would mistake the options for further routes, or send the requests to a broader
+    // route.
     let would_misread = || !node.supports(Feature::RouteFilters) && needs_filters_version(state);
     if !state.needs_gateway() || would_misread() {
         return None;
@@ -36,7 +37,7 @@ pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
     })
 }
 
-/// Whether the node's release has a gateway, and the settings select the node.
+/// Whether the node's version of skep has a gateway, and the settings select the node.
 pub(super) fn is_chosen(state: &State, node: &Node) -> bool {
     node.supports(Feature::Gateway)
         && state.gateway().nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node)))
@@ -68,7 +69,7 @@ pub fn service(state: &State, service: &Service) -> Option<RoutedService> {
     })
 }
 
-/// For the routes of an Ingress, or a closed path.
+/// Returns the paths that a document reserves: the routes of an Ingress, or a closed path.
 pub fn reserved(document: &Document) -> Result<RoutedService, Unreadable> {
     let reserved = if Kind::of(document) == Some(Kind::ClosedRoute) {
         vec![document.read::<ClosedRoute>()?.address]

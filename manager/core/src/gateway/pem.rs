@@ -7,7 +7,7 @@ use rustls::sign::CertifiedKey;
 use skep_key_formats::pem;
 use skep_proto::model::Timestamp;
 
-/// The beginning and the end of the first certificate.
+/// The start and the end of the first certificate's validity.
 pub fn validity(text: &str) -> Option<(Timestamp, Timestamp)> {
     let chain = pem::certificates(text).ok()?;
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
@@ -16,7 +16,8 @@ pub fn validity(text: &str) -> Option<(Timestamp, Timestamp)> {
     Some((time(from.timestamp()), time(to.timestamp())))
 }
 
-/// Whether clients accept the first certificate for a route's host. Any does for the route of all hosts.
+/// Whether clients accept the first certificate for a route's host. Any certificate is accepted for the route that
+/// matches all hosts.
 pub fn covers(text: &str, host: &str) -> bool {
     let Ok(name) = ServerName::try_from(host.replace('*', "any")) else { return true };
     let chain = pem::certificates(text).unwrap_or_default();

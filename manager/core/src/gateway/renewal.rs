@@ -13,29 +13,29 @@ use skep_proto::model::{Document, Timestamp};
 
 use crate::store::State;
 
-/// Minutes after each failure in a row. The other challenge is tried at once. No hour has more than the five failed
-/// validations that Let's Encrypt allows.
+/// The pause in minutes after each consecutive failure. The first pause is zero, so that the other challenge is tried
+/// at once. No hour has more than the five failed validations that Let's Encrypt allows.
 const PAUSES: [u64; 9] = [0, 1, 5, 15, 45, 60, 120, 240, 360];
 /// After about a week of failures there is one attempt a day. Let's Encrypt forgives one failed validation a day, and
 /// pauses a name that keeps failing more often.
 const DAILY_AFTER: u32 = 36;
 const SHORT_LIFE: Duration = Duration::from_secs(10 * 24 * 3600);
-/// Between two lookups of a host whose order has failed.
+/// The interval between two DNS lookups of a host whose order has failed.
 pub const LOOKUP: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing until then, or until something changes.
+    /// Nothing is due until that time, or until something changes.
     Rest(Option<Timestamp>),
     Remove,
-    /// By the cluster's root.
+    /// Signs a certificate with the cluster's root.
     Sign,
     Order,
-    /// Has the open order validated, and fetches its certificate.
+    /// Asks the authority to validate the open order, and fetches its certificate.
     Finish,
     /// Asks the authority when to renew.
     AskWindow,
-    /// An order is tried early if the host's addresses have changed.
+    /// Looks up the host's addresses. If they have changed, the failed order is tried again early.
     LookUp,
     Revoke,
 }
@@ -45,7 +45,8 @@ pub fn record(state: &State, host: &str) -> Result<Option<CertificateRecord>, Un
 }
 
 pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
-    // It may hold a key that is in use, or an order that counts against the authority's limits.
+    // Leave an unreadable record alone. It may hold a key that is in use, or an order that counts against the
+    // authority's limits.
     let Ok(stored) = record(state, host) else { return Step::Rest(None) };
     let settings = state.gateway();
     let record = stored.clone().unwrap_or_default();
@@ -122,8 +123,8 @@ pub fn hasten(state: &State, host: &str, revoke: bool) -> Result<Document, Strin
     Ok(Document { content: record.content(), ..(**stored).clone() })
 }
 
-/// Whether an address that may have failed a validation is gone. A name that rotates its addresses loses some all the
-/// time, and gains others: that is no reason to use up the authority's limit.
+/// Whether a host has lost an address that may have caused a failed validation. A name that rotates its addresses keeps
+/// losing some and gaining others. That does not count, because retries would use up the authority's limit.
 pub fn has_moved(before: &[IpAddr], now: &[IpAddr]) -> bool {
     let kept = now.iter().filter(|address| before.contains(address)).count();
     !now.is_empty() && (kept == 0 || (kept == now.len() && kept < before.len()))
@@ -171,17 +172,18 @@ pub fn failed(
     });
 }
 
-/// Names the root that signs now.
+/// Identifies the root that signs now.
 pub fn own_issuer(state: &State) -> String {
     let roots = state.cluster().map(|cluster| cluster.trusted_roots()).unwrap_or_default();
     digest(&roots)
 }
 
-/// An order and a failure count only under the settings with which they began.
+/// Returns a digest of the settings that orders depend on. An order and a failure count only under the settings with
+/// which they began.
 pub fn fingerprint(settings: &GatewaySettings) -> String {
     let GatewaySettings { acme_directory, acme_email, acme_root, acme_profile, http_port, https_port, nodes, .. } =
         settings;
-    // Without DNS-01 it is the digest of earlier releases, whose orders continue.
+    // Without DNS-01, the digest is the same as in earlier versions of skep, so that their orders continue.
     let dns =
         settings.dns.as_ref().map(|dns| serde_json::to_string(dns).expect("settings are JSON")).unwrap_or_default();
     digest(&format!(

@@ -8,7 +8,7 @@ use skep_proto::model::users::Users;
 use super::pem;
 use crate::store::State;
 
-/// Bytes of a secret that a route uses.
+/// The maximum size in bytes of a secret that a route uses.
 pub const MAX_SECRET: usize = 200 << 10;
 
 /// Checks each secret once, however many routes use it.

@@ -15,7 +15,8 @@ use super::secrets::{self, Secrets};
 use super::{pem, renewal, source};
 use crate::store::State;
 
-/// The routes of services, closed paths, and the rules of Ingresses that lack something; by host and path.
+/// The routes of services, the closed paths, and the rules of Ingresses that have a problem or are not served; sorted
+/// by host and path.
 pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTraffic>) -> Vec<RouteStatus> {
     let (mut certificates, mut secrets, mut all) = (BTreeMap::new(), Secrets::new(state), Vec::new());
     for (route, service) in state.routes().filter(|_| state.has_routes()) {

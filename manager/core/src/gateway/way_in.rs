@@ -11,7 +11,8 @@ use skep_proto::model::way_in::{FloatingAddress, HostRecords, Obstacle, WayIn};
 
 use crate::store::State;
 
-/// A restored cluster may be a drill, which must not take the clients of the original.
+/// Whether the leader manages DNS records or a floating address. A restored cluster does not, because it may be a
+/// drill, which must not take the clients of the original.
 pub fn is_active(state: &State) -> bool {
     let settings = state.cluster().and_then(|cluster| cluster.gateway.as_ref());
     settings.is_some_and(|own| own.records.is_some() || own.floating.is_some())
@@ -70,7 +71,7 @@ pub fn describe(state: &State, host: &str) -> String {
     parts.join("; ")
 }
 
-/// The default while there is no such document.
+/// Reads a document, or returns the default if it does not exist.
 pub fn read<T: Stored + Default>(state: &State, path: &str) -> Result<T, Unreadable> {
     state.documents().named(path).map_or_else(|| Ok(T::default()), |document| document.read())
 }

@@ -1,5 +1,5 @@
-//! Holds a new spec back until its dependencies hold, and the pre-deploy steps have completed: its own, and those
-//! of [its stack](phases).
+//! Holds a new spec back until its dependencies are met and the pre-deploy steps have completed: its own steps, and the
+//! steps of [its stack](phases). After that, the spec is *cleared*.
 //!
 //! | the spec in force | tasks |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | held, first spec | prepared, not started; none before its steps are done |
 //! | cleared | as usual; a start waits only a short time for dependencies |
 //!
-//! A dependency or a step that fails is a failure of the update. A step runs in a task of the first slot, with a spec
-//! version of its own ([`pre_deploy::step_version`]), so it is placed with the volumes of that slot.
+//! If a dependency or a step fails, the update fails. A step runs in a task of the first slot, so that it is placed
+//! with the volumes of that slot. The task has a spec version of its own ([`pre_deploy::step_version`]).
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +28,8 @@ use crate::placement::filter::suits;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference, State, TaskRow};
 
-/// How long the node of a step may be lost. Whether the step has had its effect is unknown then, so it is not repeated.
+/// How long the node of a pre-deploy step may be lost before the step fails. The step is not repeated, because it is
+/// unknown whether it has had its effect.
 const LOST_FOR: Duration = Duration::from_secs(60);
 
 /// Why a service gets a spec.
@@ -41,7 +42,7 @@ pub enum Cause {
     },
 }
 
-/// The record of a service that gets `spec`. `old` is `None` for a new one.
+/// Returns the clearance of a service that is written with `spec`. `old` is `None` for a new service.
 pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: &State) -> Option<Clearance> {
     let is_needed = |spec: &ServiceSpec| {
         has_dependencies(spec)
@@ -65,7 +66,7 @@ pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: 
     let has_failed = run_of(old).is_some_and(|run| run.has_failed);
     match is_held(state, old) {
         true if is_restart && !has_failed => old.clearance,
-        // The files are as they were before the change that is held.
+        // The new spec reverts the change that is held back.
         true if old.previous.as_ref().is_some_and(|previous| previous.spec.task == spec.task) => {
             Some(Clearance::CLEARED)
         }
@@ -81,13 +82,14 @@ pub fn is_held(state: &State, service: &Service) -> bool {
         || awaited_steps(state, service).is_some()
 }
 
-/// The other service whose pre-deploy steps it waits for.
+/// Returns the other service whose pre-deploy steps `service` waits for.
 pub(super) fn awaited_steps<'a>(state: &'a State, service: &Service) -> Option<&'a Service> {
     service.clearance.filter(|own| *own == Clearance::default())?;
     phases::awaited(state, &service.spec, service.previous.is_some())
 }
 
-/// Whether storage of its stack was emptied after it got its tasks, and with that the work of its steps or its run.
+/// Whether storage of the service's stack was emptied after the service got its tasks. That has erased the work of its
+/// pre-deploy steps, or of its run as a one-off.
 fn is_older_than_its_data(state: &State, service: &Service) -> bool {
     let stack = service.spec.annotations.labels.get(STACK_LABEL);
     let stack = stack.and_then(|name| state.documents().named(&Stack::path(name))?.read::<Stack>().ok());
@@ -102,7 +104,8 @@ fn run_of(service: &Service) -> Option<PreDeployRun> {
     service.clearance?.pre_deploy
 }
 
-/// Services of earlier releases have no record, but their tasks show it.
+/// Whether the spec in force is cleared. A service that an earlier version of skep has written has no clearance, and
+/// counts as cleared if one of its tasks has run.
 fn is_cleared(state: &State, service: &Service) -> bool {
     if !has_dependencies(&service.spec) || service.clearance.is_some_and(|own| own.is_cleared) {
         return true;
@@ -112,7 +115,7 @@ fn is_cleared(state: &State, service: &Service) -> bool {
     rows.any(|(_, row)| row.spec_version == service.iteration() && has_run(row))
 }
 
-/// Plans the steps of a service, and the changes of its record.
+/// Plans the pre-deploy steps of a service, and the changes of its clearance.
 pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan {
     let Input { state, service, .. } = *input;
     let mut plan = Plan::default();
@@ -130,7 +133,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
     let status = service.update_status.as_ref().map(|status| status.state);
     match run {
         Some(PreDeployRun { has_failed: true, .. }) => {}
-        // A first spec has nothing to return to, and starts whenever its dependencies recover.
+        // A first spec cannot be rolled back. It starts whenever its dependencies recover.
         _ if is_waiting && service.previous.is_none() => {}
         _ if is_waiting => match dependency::failed(state, service, env.now) {
             Some(_) if status == Some(UpdateState::Paused) => {}
@@ -159,14 +162,15 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
     plan
 }
 
-/// Without the status of the wait. The update begins when the orchestrator finds outdated tasks.
+/// Returns the service with its spec cleared, and without the update status that reported the wait. The update begins
+/// when the orchestrator finds outdated tasks.
 fn cleared(service: &Service) -> Service {
     let update_status = service.update_status.clone().filter(|_| service.clearance.is_none());
     Service { clearance: Some(Clearance::CLEARED), update_status, ..service.clone() }
 }
 
-/// Stops the steps that have ended or that another spec has overtaken before their start. One that runs is left to end.
-/// Returns whether one of them may still run.
+/// Stops the pre-deploy steps that have exited, or that a newer spec has superseded before they started. A running step
+/// is left to finish. Returns whether one of these steps may still be running.
 fn stop_other_steps(input: &Input<'_>, plan: &mut Plan) -> bool {
     let own = run_of(input.service).and_then(|run| run.task);
     let steps = input.state.rows_of_service(input.reference).filter(|(_, row)| row.is_step() && Some(row.id) != own);
@@ -181,7 +185,7 @@ fn stop_other_steps(input: &Input<'_>, plan: &mut Plan) -> bool {
     may_run
 }
 
-/// `None` while a global service has no node.
+/// Creates the task of the next pre-deploy step. Returns `None` while no node suits a global service.
 fn start_step(input: &Input<'_>, run: PreDeployRun, env: &mut Env<'_>) -> Option<Group> {
     let Input { state, service, .. } = *input;
     let creation = match service.spec.mode {
@@ -244,7 +248,8 @@ fn with_run(service: &Service, run: PreDeployRun) -> Service {
     Service { clearance: Some(Clearance { pre_deploy: Some(run), ..Clearance::default() }), ..service.clone() }
 }
 
-/// Fails in one change also those that wait for its steps. Its rollback would otherwise let their new code start.
+/// Fails the update of `service`, and in the same group the updates that wait for its pre-deploy steps. The rollback of
+/// `service` would otherwise let their new code start.
 fn fail_all(state: &State, service: &Service, because: &str, now: Timestamp) -> Group {
     let mut group = fail(service, because, now);
     let has_steps = run_of(service).is_some();
@@ -257,7 +262,8 @@ fn fail_all(state: &State, service: &Service, because: &str, now: Timestamp) -> 
     group
 }
 
-/// No task was replaced, so there is nothing that `continue` could continue with.
+/// Rolls a held update back, or pauses it. The failure action `continue` also pauses it: no task was replaced, so there
+/// is nothing to continue.
 fn fail(service: &Service, because: &str, now: Timestamp) -> Group {
     let action = service.spec.update.as_ref().map(|update| update.failure_action);
     let began = service.update_status.as_ref().map_or(now, |status| status.started_at);

@@ -1,4 +1,4 @@
-//! The tasks of a node that shuts down. Those that can run elsewhere serve until their replacements do.
+//! Hands over the tasks of a node that shuts down. A task that can run elsewhere serves until its replacement does.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::in_place;
 use crate::placement::{eviction, mounts};
 use crate::store::{State, TaskRow};
 
-/// Whether a task is replaced before its node stops. The others follow their volumes, or are replaced afterwards.
+/// Whether a task is replaced before its node stops. Other tasks follow their volumes, or are replaced afterwards.
 pub(crate) fn is_handed_over(state: &State, handle: u32, row: &TaskRow) -> bool {
     let can_move = |service: &Service| {
         matches!(service.spec.mode, ServiceMode::Replicated { .. })

@@ -22,7 +22,7 @@ use crate::store::{State, TaskRow};
 
 /// How long a restart waits for its dependencies.
 pub(super) const RESTART_WAIT: Duration = Duration::from_secs(60);
-/// Consecutive failures of a slot after which a service that is started again and again counts as failed.
+/// A service that keeps being restarted counts as failed after this many consecutive failures in one slot.
 pub(super) const FAILURES: usize = 3;
 
 /// Whether a condition of the service is not met.
@@ -41,20 +41,20 @@ pub(super) fn delays_restart(state: &State, service: &Service, now: Timestamp) -
     })
 }
 
-/// The services whose completion it waits for.
+/// Returns the one-offs whose completion `service` is waiting for.
 pub(super) fn awaited_one_offs<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = &'a Service> {
     let all = unmet(state, service).filter(|(dependency, _)| dependency.condition == Condition::CompletedSuccessfully);
     all.filter_map(|(_, other)| other)
 }
 
-/// The name of a service whose condition is not met, and will not be without a change.
+/// Returns the name of a dependency that has failed, so that its condition will not be met without a change.
 pub(super) fn failed(state: &State, service: &Service, now: Timestamp) -> Option<String> {
     let mut all = unmet(state, service);
     all.find(|(_, other)| other.is_some_and(|other| has_failed(state, other, now)))
         .map(|(found, _)| found.service.clone())
 }
 
-/// Whether it is a single one-off whose completion another service waits for.
+/// Whether `service` is a one-off with one replica whose completion another service waits for.
 pub(super) fn is_migration(state: &State, service: &Service) -> bool {
     let spec = &service.spec;
     let awaits = |found: &Dependency| {
@@ -108,13 +108,13 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
     if service.clearance.is_some_and(|own| own.has_completed) {
         return true;
     }
-    // While an update is paused, tasks of the old spec count too: no others will start.
+    // While an update is paused, tasks of the old spec count too, because no new tasks will start.
     let is_stopped = is_paused(service);
     let in_force = |row: &TaskRow| row.spec_version == service.iteration();
     let mut rows = rows(state, service);
     match condition {
-        // A task only reaches the state running when it is ready. A completed job has been started. With Swarm's life
-        // cycle a task has no name in DNS until it is ready, so its start is of no use to others before that.
+        // A task reaches the state running only when it is ready. A completed job counts as started. With Swarm's life
+        // cycle, a task has no name in DNS until it is ready, so other services cannot use it any earlier.
         Condition::Started | Condition::Healthy => rows.any(|(handle, row)| {
             let is_ready = row.state == TaskState::Running && !in_place::is_unready(state, handle);
             let has_started = || row.state == TaskState::Running || in_place::has_started(state, handle, row);
@@ -128,7 +128,7 @@ fn is_met(state: &State, service: &Service, condition: Condition) -> bool {
             let wanted = match service.spec.mode {
                 ServiceMode::Replicated { replicas } => replicas,
                 ServiceMode::ReplicatedJob { total_completions, .. } => total_completions,
-                // As many as there are slots, and at least one.
+                // Every live slot must have completed, and at least one slot.
                 ServiceMode::Global | ServiceMode::GlobalJob => {
                     let slots: BTreeSet<u32> =
                         rows.iter().filter(|row| row.is_live()).map(|row| row.slot_key()).collect();

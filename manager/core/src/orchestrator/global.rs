@@ -51,7 +51,7 @@ fn judge(input: &Input<'_>, slot: &Slot<'_>, env: &Env<'_>) -> Verdict {
         Some((newest, row)) if must_move(input.state, row) == Some(MustMove::Lost) => Verdict::Occupied(Occupied {
             newest,
             spec_version: input.service.spec_version,
-            // So that an update does not wait for it.
+            // The task counts as running, so that an update does not wait for it.
             is_running: true,
             older: Vec::new(),
         }),

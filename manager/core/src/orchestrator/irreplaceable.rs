@@ -1,11 +1,12 @@
-//! A task that nothing could replace keeps running when its node is lost or drained.
+//! Keeps a task running on a lost or drained node as long as nothing can replace it.
 //!
-//! Its slot gets a *standby* task, which waits for a node and says why it finds none. When the standby can be placed,
-//! the first task is stopped; when the node returns, the standby is removed and nothing was interrupted. Every running
-//! task of a lost node takes this way, because only the scheduler knows which of them get the room that is left.
+//! The task's slot gets a *standby* task, which waits for a node and reports why it finds none. When the standby can be
+//! placed, the old task is stopped. If the node comes back first, the standby is removed and nothing was interrupted.
+//! Every running task of a lost node is handled this way, because only the scheduler knows which of them get the
+//! remaining capacity.
 //!
-//! A task on a lost node whose host still answers probably serves. It is stopped only when its standby runs, and so is
-//! one whose node shuts down.
+//! A task on a lost node whose host still answers is probably serving, so it is stopped only when its standby runs. The
+//! same applies to a task whose node shuts down.
 
 #[cfg(test)]
 mod tests;
@@ -57,12 +58,13 @@ impl<'a> Holds<'a> {
                 .is_some_and(|node| eviction::must_stop(state, row, node))
         };
         if let Some((handle, row)) = slot.tasks().find(|(_, row)| row.is_live() && is_leaving(row)) {
-            // Without a next task the usual rules create one, so that the slot keeps its number.
+            // If the slot has no next task, the usual rules create one, so that the slot keeps its number.
             let has_next = slot.newest_live().is_some_and(|(_, next)| next.node.is_none());
             return desire(handle, row, TaskState::Shutdown).filter(|_| has_next).map_or(Hold::None, Hold::End);
         }
         let running = slot.tasks().filter(|(_, row)| row.is_running()).max_by_key(|(_, row)| row.created_index);
-        // A task with data that is still starting may be converting it. Its node's silence must not interrupt that.
+        // A task that is still starting may be converting its data. It must not be interrupted because its node is
+        // silent.
         let may_be_converting = |(_, row): &(u32, &TaskRow)| {
             (row.state, row.desired) == (TaskState::Starting, TaskState::Running)
                 && state.spec_of(row).is_some_and(|spec| spec.task.holds_data())
@@ -70,7 +72,7 @@ impl<'a> Holds<'a> {
         };
         let Some((handle, row)) = running.or_else(|| slot.tasks().find(may_be_converting)) else { return Hold::None };
         let standby = slot.newest_live().filter(|(newest, next)| is_standby(self.input, *newest, next));
-        // Otherwise it is the next task of an update.
+        // A waiting task with another spec is the next task of an update.
         let is_same_spec = standby.is_some_and(|(_, next)| next.spec_version == row.spec_version);
         let departs = is_handed_over(state, handle, row);
         let why = if self.kept.contains_key(&row.id) {
@@ -86,7 +88,7 @@ impl<'a> Holds<'a> {
             }
             (Some(why), Some(_)) if is_same_spec || why == MustMove::Lost => desire(handle, row, TaskState::Shutdown),
             (None, Some((standby, next))) if is_same_spec => remove(standby, next),
-            // Its replacement has failed, and then the node has returned.
+            // The task's replacement has failed, and then its node has come back.
             (None, None) => slot
                 .newest()
                 .filter(|(_, next)| next.is_dead() && next.desired <= TaskState::Running)
@@ -97,7 +99,7 @@ impl<'a> Holds<'a> {
         end.map_or(Hold::None, Hold::End)
     }
 
-    /// Whether the task is on a host that answers, and another one of its slot may run beside it.
+    /// Whether the task's host answers, and another task of its slot may run at the same time.
     fn may_overlap(&self, slot: &Slot<'_>, row: &TaskRow, departs: bool) -> bool {
         let Input { state, service, .. } = *self.input;
         row.node.and_then(|node| state.nodes().lookup(node)).is_some_and(|node| departs || node.host_answers())
@@ -106,7 +108,7 @@ impl<'a> Holds<'a> {
             && self.input.order(slot, UpdateOrder::StartFirst) == UpdateOrder::StartFirst
     }
 
-    /// A drain stops every task that has no data on the node, as in Docker.
+    /// Whether the task can be replaced now. As in Docker, a drain stops every task that has no data on the node.
     fn can_replace(&mut self, slot: &Slot<'_>, row: &TaskRow, why: MustMove, number: u32, now: Timestamp) -> bool {
         let Input { state, reference, service, .. } = *self.input;
         if why == MustMove::Lost {
@@ -127,7 +129,8 @@ impl<'a> Holds<'a> {
     }
 }
 
-/// Why a task still runs on a node that it should leave: its budget, or the reason that its standby gives.
+/// Returns why a task still runs on a node that it should leave: its disruption budget, or the reason why its standby
+/// finds no node.
 pub fn why_kept(state: &State, task: TaskId) -> Option<Reason> {
     let row = state.row(state.reference(task)?).filter(|row| row.is_running() && must_move(state, row).is_some())?;
     if let Some(why) = budget::kept(state, row.service?).remove(&task) {

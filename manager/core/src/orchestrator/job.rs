@@ -4,10 +4,10 @@
 //! iteration, and the tasks of the old one are removed. A slot is finished when a task of the iteration has completed
 //! in it. The restart policy decides on the next attempt after a failure.
 //!
-//! A job with a schedule is executed when it is due ([`crate::cron`]), not when its spec changes. Its iteration is
-//! that of the last run ([`Service::iteration`]), which keeps the spec that it began with. By default runs do not
-//! overlap, and the tasks of earlier runs stay as history. If the schedule allows runs to overlap, earlier runs
-//! continue, each with its own spec, but do not fill empty slots. All tasks of such runs start at once.
+//! A job with a schedule is executed when it is due ([`crate::cron`]), not when its spec changes. Its iteration is the
+//! last run ([`Service::iteration`]), and a run keeps the spec that it began with. By default runs do not overlap, and
+//! the tasks of earlier runs stay as history. If the schedule allows runs to overlap, earlier runs continue, each with
+//! its own spec, but do not fill empty slots. All tasks of an overlapping run start at once.
 
 #[cfg(test)]
 mod tests;
@@ -121,8 +121,8 @@ pub fn is_in_progress(state: &State, service: &Service, now: Timestamp) -> bool 
     }
 }
 
-/// Whether a task of an earlier run may still run. Tasks on lost nodes do not count, because their end may never be
-/// known.
+/// Whether a task of an earlier run may still be running. Tasks on lost nodes do not count, because their exit may
+/// never be reported.
 fn has_earlier_tasks(input: &Input<'_>) -> bool {
     input.state.rows_of_service(input.reference).any(|(_, row)| {
         row.spec_version != input.service.spec_version
@@ -177,7 +177,7 @@ fn replicated(input: &Input<'_>, max_concurrent: u64, completions: u64, env: &mu
 
 /// Whether the run has passed its deadline or its limit of failures, which ends it in all slots.
 fn has_failed(input: &Input<'_>, slots: &BTreeMap<u32, Slot<'_>>, now: Timestamp) -> bool {
-    // The newest task of a slot has the restarts of all that came before it.
+    // The newest task of a slot records the restarts of all its predecessors.
     let of_slot = |(handle, row): (u32, &TaskRow)| {
         let earlier = input.state.extra(handle).map_or(0, |extra| extra.restarts.len() as u64);
         earlier + u64::from(matches!(row.state, TaskState::Failed | TaskState::Rejected))

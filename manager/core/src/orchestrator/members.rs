@@ -1,13 +1,13 @@
-//! Services whose slots are identities, as those of a StatefulSet: they always have the slots from 1 to their number of
-//! replicas.
+//! Services whose slots are identities (*members*), as in a StatefulSet. They always have the slots from 1 to their
+//! number of replicas.
 //!
 //! A member's task on a lost node is marked as orphaned, and so can be replaced, only in these cases:
 //!
 //! | case | why no second pod runs |
 //! |---|---|
-//! | its volume has failed over, or was restored on another node | its lease has run out, or an operator has said that the node is off |
-//! | the node has the taint `out-of-service`, or was removed | an operator has said so |
-//! | its pod was deleted by force ([`abandon`]) | the same |
+//! | its volume has failed over, or was restored on another node | its lease has expired, or an operator has confirmed that the node is off |
+//! | the node has the taint `out-of-service`, or was removed | an operator has declared the node gone |
+//! | its pod was deleted by force ([`abandon`]) | an operator has declared the pod gone |
 //! | it was only prepared | its node was never asked to start it |
 
 #[cfg(test)]
@@ -27,7 +27,7 @@ use crate::store::{Change, Group, Reference, State, TaskRow};
 /// The slots that are not empty.
 type Judged<'a> = BTreeMap<u32, (Verdict, Slot<'a>)>;
 
-/// The slots above `wanted` that are removed now, and those that wait for their turn.
+/// Returns the slots above `wanted` as two lists: the slots to remove now, and the slots that wait for their turn.
 pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, wanted: u32) -> (Vec<u32>, Vec<u32>) {
     let mut now: Vec<u32> = judged.keys().rev().copied().take_while(|number| *number > wanted).collect();
     if members == Members::Parallel {
@@ -40,7 +40,7 @@ pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
             && row.node.is_some()
             && must_move(input.state, row) != Some(MustMove::Lost)
     });
-    // As in Kubernetes, a member leaves only while all below it are ready.
+    // As in Kubernetes, a member is removed only while all members with lower numbers are ready.
     let may_leave = !is_stopping && judged.range(..highest).all(|(_, below)| is_ready(input, below));
     let later = now.split_off(now.len().min(usize::from(may_leave)));
     (now, later)
@@ -59,7 +59,7 @@ fn is_ready(input: &Input<'_>, (verdict, _): &(Verdict, Slot<'_>)) -> bool {
     matches!(verdict, Verdict::Occupied(occupant) if occupant.is_running && paced::is_available(input, occupant.newest))
 }
 
-/// Orphans the tasks on lost nodes that no longer hold their members.
+/// Orphans the members' tasks on lost nodes that can safely be replaced. The table above lists the cases.
 pub(super) fn release(input: &Input<'_>, now: Timestamp) -> Vec<Group> {
     let state = input.state;
     if !holder::has_members(state, input.service) {
@@ -77,7 +77,8 @@ pub(super) fn release(input: &Input<'_>, now: Timestamp) -> Vec<Group> {
     lost.filter(|(_, row)| is_released(row)).map(|(handle, row)| orphan(handle, row, now)).collect()
 }
 
-/// Orphans a member's task for a client; `None` if it has ended, or if its node can report that.
+/// Orphans a member's task at a client's request. Returns `None` if the task has terminated, or if its node is ready
+/// and can report the exit itself.
 pub fn abandon(state: &State, id: TaskId) -> Option<Group> {
     let task = state.reference(id)?;
     let row = state.row(task).filter(|row| row.occupies_node() && holder::is_member(state, row))?;
@@ -85,7 +86,8 @@ pub fn abandon(state: &State, id: TaskId) -> Option<Group> {
     (node.state != NodeState::Ready).then(|| orphan(task.handle(), row, state.now()))
 }
 
-/// A handover leaves a leftover on the former owner. `skep volume use` leaves none, and says nothing about that node.
+/// Whether a volume of the task was taken over from `node`, which records a leftover for that node. `skep volume use`
+/// records no leftover, and does not prove that the node has stopped the task.
 fn has_lost_volume(state: &State, row: &TaskRow, node: &Node) -> bool {
     mounts::of_task(state, row).iter().any(|volume| {
         let records = state.volumes_named(&volume.name);
@@ -94,7 +96,8 @@ fn has_lost_volume(state: &State, row: &TaskRow, node: &Node) -> bool {
     })
 }
 
-/// Releases up to 0.5.0 replaced any lost task. Such a task must not hold up the restarts of its successor.
+/// Whether a newer task already runs in the slot. skep 0.5.0 and earlier replaced every lost task, and the lost task
+/// must not delay the restarts of its successor.
 fn was_replaced(input: &Input<'_>, row: &TaskRow) -> bool {
     let mut slot = input.state.rows_in_slot(input.reference, row.slot).map(|(_, other)| other);
     slot.any(|other| other.created_index > row.created_index && other.is_running() && !other.is_step())

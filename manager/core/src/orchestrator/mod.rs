@@ -1,7 +1,8 @@
-//! Decides which tasks a service has: as many as are wanted, of the spec in force, and replaced when they end.
+//! Decides which tasks a service has: the desired number, with the spec in force, and a replacement for each task that
+//! exits.
 //!
 //! [`plan`] decides for one service. Each *slot* is judged by its tasks alone ([`slot`]); as in swarmkit, a node counts
-//! as a slot of a global service. The number of slots, and how fast an update proceeds, is decided over all slots
+//! as a slot of a global service. The number of slots and the pace of an update are decided over all slots
 //! (`replicated`, `global`, [`job`], `update`, and `paced` for the workloads of Kubernetes).
 
 pub mod clearance;
@@ -47,7 +48,8 @@ use crate::store::{Change, Group, Kind, NodeRef, Reference, ServiceRef, State, T
 /// The planner. Its key is a service.
 #[derive(Debug, Default)]
 pub struct Orchestrator {
-    /// Services that wait for others or follow them, or may wait for a budget: a change of any service or document may concern them.
+    /// The services that wait for another service, share its network namespace, or may wait for a disruption budget.
+    /// They are planned again when any service or document changes.
     waiting: BTreeSet<u32>,
 }
 
@@ -98,7 +100,7 @@ impl Planner for Orchestrator {
         plan(state, key, env)
     }
 
-    /// As a paused update, which clients and findings show.
+    /// Reports a defect of the orchestrator as a paused update, which clients and findings show.
     fn report(&self, state: &State, key: u32, defect: &str) -> Vec<Group> {
         let message = format!("update paused: the orchestrator failed, which is a defect of skep: {defect}");
         let is_new = |service: &&Arc<Service>| service.update_status.as_ref().is_none_or(|old| old.message != message);
@@ -107,8 +109,9 @@ impl Planner for Orchestrator {
     }
 }
 
-/// Services that a change of these nodes may concern: those with tasks there, and those that may get one there although
-/// none waits. The tasks of a removed node are touched themselves.
+/// Returns the services that a change of `nodes` may concern: services with tasks on these nodes, and global or
+/// rebalanced services, which may get a task there although none is pending. A removed node needs no handling, because
+/// its tasks are reported as touched.
 fn services_on(state: &State, nodes: &BTreeSet<u32>) -> Vec<u32> {
     let follows_nodes = |service: &Service| {
         matches!(service.spec.mode, ServiceMode::Global | ServiceMode::GlobalJob)
@@ -127,7 +130,8 @@ pub(crate) struct Input<'a> {
     pub service: &'a Service,
     /// Its tasks must not start yet, because it waits for another service.
     pub waits: bool,
-    /// `service` has the previous spec, because the one in force is held. It must not be written, or updated to.
+    /// `service` holds the previous spec, because the spec in force is held back. This value must not be written to the
+    /// store, and no task must be updated to it.
     pub is_previous: bool,
     /// No task of the spec in force may start yet ([`update::awaits_old_tasks`]).
     pub recreates: bool,
@@ -135,7 +139,7 @@ pub(crate) struct Input<'a> {
     pub stalled_at: Option<u64>,
 }
 
-/// Plans the service with that handle.
+/// Plans the service that has `handle`.
 pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     let found = state.services().at(handle).and_then(|s| Some((s, state.services().reference(s.id)?)));
     let Some((service, reference)) = found else { return Plan::default() };
@@ -229,7 +233,7 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    /// At a time that may have passed or be absent.
+    /// Starts the task at `at`, or now if `at` is absent or has passed.
     pub(crate) fn not_before(at: Option<Timestamp>, now: Timestamp) -> Self {
         at.filter(|at| *at > now).map_or(Self::Now, |at| Self::At(at.0))
     }
@@ -272,13 +276,15 @@ impl<'a> Input<'a> {
         self.create_of(self.service.spec_version, creation, env)
     }
 
-    /// Creates a task that gets the ordinary requests, in place of those of the slot.
+    /// Creates a replacement for the slot's tasks that serves ordinary requests. During a canary, it has the stable
+    /// spec.
     pub(crate) fn create_serving(&self, slot: &Slot<'_>, creation: Creation, env: &mut Env<'_>) -> Change {
         let version = self.stable_version().unwrap_or_else(|| revision::of_replacement(self, slot, creation.slot));
         self.create_after(slot, version, creation, env)
     }
 
-    /// Creates the next task of a slot. Failures of an earlier spec neither delay the one in force nor count against it.
+    /// Creates the next task of a slot. Failures of an earlier spec neither delay the spec in force nor count against
+    /// it.
     fn create_after(&self, slot: &Slot<'_>, version: u64, mut creation: Creation, env: &mut Env<'_>) -> Change {
         if version == self.service.spec_version && slot.is_outdated(self.service) {
             creation.restarts.clear();
@@ -297,7 +303,7 @@ impl<'a> Input<'a> {
     fn create_of(&self, spec_version: u64, creation: Creation, env: &mut Env<'_>) -> Change {
         let Creation { slot, node, start, restarts } = creation;
         let (desired, start_ms) = match start {
-            // Any time that has passed: the task starts when the dependencies hold.
+            // Any start time in the past will do: the task then starts as soon as its dependencies are met.
             Start::Now if self.waits || self.recreates => (TaskState::Ready, env.now.0.max(1)),
             Start::Now => (TaskState::Running, 0),
             Start::At(at) => (TaskState::Ready, at),
@@ -316,8 +322,11 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The order in which a slot's tasks are replaced: `wanted`, unless two would write to one volume, have one address, or be one member.
-    /// Services in the network namespace of the old task move only when that has ended, and may be the ones that listen.
+    /// Returns the order in which a slot's tasks are replaced. It is `wanted`, but stop-first if the old and the new
+    /// task would write to one volume, have one address, or be the same member.
+    ///
+    /// It is also stop-first if other services share the network namespace of the old task. They move only after that
+    /// task has exited, and the new task may need them to listen on its ports.
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
         // A task that still waits for a node would start together with its replacement.
         let stops_first = wanted == UpdateOrder::StopFirst

@@ -1,8 +1,10 @@
-//! The pre-deploy steps of a stack come before the new code of its other services.
+//! Makes the pre-deploy steps of a service run before the new code of the other services in its stack.
 //!
-//! | a service that gets other tasks while the steps of another are left | waits for them |
+//! The table says whether a service that gets new tasks waits for the remaining steps of another service.
+//!
+//! | the service | waits for the steps |
 //! |---|---|
-//! | is one that a service with steps depends on, directly or not | no |
+//! | is a direct or indirect dependency of a service with steps | no |
 //! | has the image of the service with the steps, or its repository | yes |
 //! | has run before, and has no data | yes |
 //! | is new, or has data: it may be the database, since many files omit `depends_on` | no |
@@ -18,7 +20,7 @@ use skep_proto::reference::Parts;
 
 use crate::store::State;
 
-/// The service whose steps come before the tasks of `spec`.
+/// Returns the service whose pre-deploy steps must complete before the tasks of `spec` start.
 pub(super) fn awaited<'a>(state: &'a State, spec: &ServiceSpec, has_run: bool) -> Option<&'a Service> {
     let has_steps_left = |other: &Service| {
         other.clearance.is_some_and(|own| own.pre_deploy.is_some()) && !other.spec.task.pre_deploy.is_empty()
@@ -30,7 +32,8 @@ pub(super) fn awaited<'a>(state: &'a State, spec: &ServiceSpec, has_run: bool) -
     (applies && !needed_by(state, first).contains(spec.annotations.name.as_str())).then_some(found)
 }
 
-/// The other services of its stack that `is_meant` accepts, which is asked first.
+/// Returns the other services in the stack of `spec` that `is_meant` accepts. `is_meant` is checked before the other
+/// conditions.
 pub(crate) fn others_of_stack<'a>(
     state: &'a State,
     spec: &ServiceSpec,
@@ -45,7 +48,8 @@ pub(crate) fn others_of_stack<'a>(
     })
 }
 
-/// Equal builds have different names and one digest.
+/// Whether the images of two services have the same repository or the same digest. Equal builds have different names,
+/// but one digest.
 pub(crate) fn has_same_code(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let [Some(one), Some(other)] = [one, other].map(|spec| Some(spec.task.containers.first()?.image.as_str())) else {
         return false;
@@ -54,7 +58,7 @@ pub(crate) fn has_same_code(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     Parts::of(one).name == Parts::of(other).name || (own.is_some() && own == its)
 }
 
-/// The names of all services that must run before these can.
+/// Returns the names of all services that must run before the services in `left` can.
 fn needed_by<'a>(state: &'a State, mut left: Vec<&'a Service>) -> BTreeSet<&'a str> {
     let mut needed = BTreeSet::new();
     while let Some(Service { spec, .. }) = left.pop() {

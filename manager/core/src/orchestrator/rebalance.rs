@@ -20,9 +20,9 @@ use crate::placement;
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, Reference};
 
-/// Value of the label: whenever it is needed.
+/// A value of the label: rebalance whenever it is needed.
 pub const AUTO: &str = "auto";
-/// Value of the label: once. The label is removed when nothing is left to move.
+/// A value of the label: rebalance once. The label is removed when nothing is left to move.
 pub const ONCE: &str = "once";
 /// Shortest time between two moves, so that the tasks of a large service do not all restart at once.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], env: &mut Env<
 /// The slot whose task should move to the node where the scheduler would put another task.
 fn next(input: &Input<'_>, slots: &[OccupiedSlot<'_>], now: Timestamp) -> Option<u32> {
     let state = input.state;
-    // A move starts first, and a member never runs twice.
+    // A move starts the new task first, but a member must never run twice.
     if placement::holder::has_members(state, input.service) {
         return None;
     }

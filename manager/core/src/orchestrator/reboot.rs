@@ -1,15 +1,15 @@
-//! A failover is a reboot of the stack onto an earlier moment of its data.
+//! Reboots a stack after a failover, which has set its data back to the moment of the standby's copy.
 //!
-//! | a task of the stack | after the failover |
+//! | a task of the stack that | after the failover |
 //! |---|---|
-//! | runs | is replaced, since its memory and its connections belong to the lost writes |
-//! | has ended for good since the copy's moment, such as a migration | runs again |
+//! | runs | is replaced, since its memory and its connections reflect the lost writes |
+//! | has exited for good since the copy was made, such as a migration | runs again |
 //! | is a pre-deploy step that runs, or has completed since then | runs again, with the other steps of its service |
 //! | fails for good in the first minutes, while the database may still recover | is tried again |
 //! | is stopped, scheduled, started by hand, a pod, or one of several replicas with data | stays as it is |
 //!
-//! The records of its volumes have the [`Reboot`]. All replacements are created at once, and start in the order of their
-//! dependencies.
+//! The [`Reboot`] is stored in the records of the stack's volumes. All replacements are created at once, and start in
+//! the order of their dependencies.
 
 use std::time::Duration;
 
@@ -24,11 +24,11 @@ use super::{Creation, Input, Start, dependency, in_place, is_always_restarted, m
 use crate::reconcile::{Env, Plan};
 use crate::store::{Change, Group, State, TaskRow};
 
-/// A reboot ends after this time, and tasks then start whatever they wait for.
+/// A reboot ends after this time, and then no longer delays any task.
 const PATIENCE: Duration = Duration::from_secs(900);
 /// The time that a database without a health check gets to recover, before a task without a restart policy starts.
 const WARM_UP: Duration = Duration::from_secs(10);
-/// For how long after a failover such a task is tried again, and the pause between two attempts.
+/// For how long after a failover a task that has failed for good is tried again, and the pause between two attempts.
 const RETRY_FOR: Duration = Duration::from_secs(300);
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(200);
@@ -65,7 +65,7 @@ pub(super) fn delays_tasks(state: &State, service: &Service, now: Timestamp, pla
     poll(waits, now, plan)
 }
 
-/// The same for its pre-deploy steps.
+/// Whether the pre-deploy steps of a service still wait for the reboot of its stack.
 pub(super) fn delays_steps(state: &State, service: &Service, now: Timestamp, plan: &mut Plan) -> bool {
     let has_just_failed = |row: &TaskRow| {
         row.is_step() && now < Timestamp(row.updated_ms).after(RETRY_PAUSE) && is_retried(state, service, row, now)
@@ -75,7 +75,8 @@ pub(super) fn delays_steps(state: &State, service: &Service, now: Timestamp, pla
     poll(waits, now, plan)
 }
 
-/// Whether a task has failed soon after a failover. That is no fault of a spec from before it.
+/// Whether a task is tried again because it failed soon after a failover. A spec from before the failover is not to
+/// blame for that failure.
 pub(super) fn is_retried(state: &State, service: &Service, row: &TaskRow, now: Timestamp) -> bool {
     row.state == TaskState::Failed
         && latest(state, service, now).is_some_and(|reboot| {
@@ -106,13 +107,14 @@ fn takes_part(service: &Service) -> bool {
         && (is_single || !service.spec.task.holds_data())
 }
 
-/// A service that `has_moved` with its data has got new tasks already. They need only their place in the order.
+/// Replaces the task of a slot if the reboot requires it. `has_moved` means that the service has moved with its data,
+/// and so has new tasks already. They are replaced only to start in the order of the dependencies.
 fn restart(input: &Input<'_>, slot: &Slot<'_>, reboot: &Reboot, has_moved: bool, env: &mut Env<'_>) -> Option<Group> {
     let Input { state, service, .. } = *input;
     let (handle, row) = slot.newest().filter(|(_, row)| row.is_wanted())?;
     let (is_earlier, is_displaced) = (row.created_index <= reboot.index, must_move(state, row).is_some());
     let start = if row.is_live() {
-        // An update ends first.
+        // A slot that is being updated has several live tasks, and finishes its update first.
         let is_due = is_earlier
             && !is_displaced
             && slot.tasks().filter(|(_, other)| other.is_live()).count() == 1
@@ -173,7 +175,8 @@ fn rebooted_data<'a>(state: &'a State, service: &Service, now: Timestamp) -> Vec
     users.filter_map(|user| state.services().named(&user.service)).map(|user| &**user).collect()
 }
 
-/// Whether one of the other services with that data starts. One that waits itself may be waiting for `service`.
+/// Whether another service in `data` is still starting. A service that is itself waiting does not count, because it may
+/// be waiting for `service`.
 fn is_warming_up(state: &State, service: &Service, data: &[&Service], now: Timestamp) -> bool {
     let starts = |other: &Service| rows(state, other).any(|row| row.is_live() && row.desired == TaskState::Running);
     data.iter().filter(|other| other.id != service.id && starts(other)).any(|other| {

@@ -112,14 +112,14 @@ pub(super) fn start_or_hold(
 #[derive(Default)]
 pub(super) struct Tended<'a> {
     pub occupied: Vec<OccupiedSlot<'a>>,
-    /// The number of those whose task is being replaced.
+    /// The number of slots whose task is being replaced.
     pub replaced: usize,
     /// See [`paced::surges`].
     pub surges: bool,
 }
 
 impl<'a> Tended<'a> {
-    /// Replaces the slot's task if it needs that. With `waits`, the next one starts only after its end.
+    /// Replaces the slot's task if necessary. With `waits`, the replacement starts only after the old task has exited.
     pub fn add(
         &mut self,
         input: &Input<'_>,
@@ -130,7 +130,8 @@ impl<'a> Tended<'a> {
         plan: &mut Plan,
     ) {
         let order = Order::of(&input.service.spec);
-        // The new spec may succeed where the old one failed. A surge takes that step in its turn.
+        // The new spec may succeed where the old one failed. During a surge, the rollout itself decides when the slot
+        // gets the new spec.
         let may_move = order.updates(number) && !self.surges;
         match verdict {
             _ if hold != Hold::None => hold.plan(input, &slot, number, env, plan),
@@ -179,8 +180,9 @@ fn start_elsewhere(input: &Input<'_>, number: u32, slot: &Slot<'_>, env: &mut En
     plan.groups.push(stops.chain([creation]).collect::<Vec<_>>().into());
 }
 
-/// Where slots have different copies of their volumes: those without data first, then the highest numbers, which are the
-/// newest. Whether a task runs at this moment says nothing about its data.
+/// Returns the first `count` slots to remove if the slots have different copies of their volumes, and otherwise `None`.
+/// Slots without data come first, then the highest numbers, which are the newest. Whether a task is running does not
+/// count, because it says nothing about the task's data.
 fn removal_order_with_data(
     input: &Input<'_>,
     judged: &BTreeMap<u32, (Verdict, Slot<'_>)>,
@@ -202,8 +204,8 @@ fn removal_order_with_data(
     differ.then(|| slots.into_iter().take(count).map(|(_, number)| number).collect())
 }
 
-/// The first `count` slots to remove: those that do not run first, then those on the fullest nodes, the highest number
-/// first. A node counts as less full with each slot removed before.
+/// Returns the first `count` slots to remove. Slots without a running task come first, then slots on the fullest nodes,
+/// then the highest numbers. Each slot that is chosen makes its node count as less full.
 fn removal_order(input: &Input<'_>, judged: &BTreeMap<u32, (Verdict, Slot<'_>)>, count: usize) -> Vec<u32> {
     if count == 0 {
         return Vec::new();

@@ -1,11 +1,12 @@
-//! Decides whether and when a task that has ended is replaced.
+//! Decides whether and when a task that has terminated is replaced.
 
 use std::time::Duration;
 
 use skep_proto::model::task::{RestartCondition, RestartPolicy};
 use skep_proto::model::{TaskState, Timestamp};
 
-/// Consecutive failures after which the policy's delay applies. From the next one on, the pause doubles.
+/// The number of consecutive failures that are followed by the policy's plain delay. With each further failure, the
+/// pause doubles.
 const CONSTANT_PAUSES: usize = 3;
 /// The pause grows from this value, if the policy's delay is shorter.
 const MIN_GROWN_PAUSE: Duration = Duration::from_secs(1);
@@ -16,7 +17,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Restarts that are remembered if the policy sets no limit. With this many, the pause no longer grows.
 const MAX_REMEMBERED: usize = 12;
 
-/// What happens to a slot whose task has ended.
+/// What happens to a slot whose task has terminated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// The task is replaced now.
@@ -27,8 +28,8 @@ pub enum Decision {
         /// consecutive failures.
         restarts: Vec<u64>,
     },
-    /// The task is replaced at that time, and no replacement is created before: preparing the task failed, and another
-    /// attempt would burden others, above all registries.
+    /// The task is replaced later, and no replacement is created until then. Preparing the task has failed, and an
+    /// immediate attempt would put load on other systems, above all registries.
     Wait {
         /// When to decide again.
         until: Timestamp,
@@ -37,8 +38,8 @@ pub enum Decision {
     Leave,
 }
 
-/// Decides by the policy alone. `ended` is the state in which the task ended at `ended_at`. `earlier` are the earlier
-/// restarts of its slot that still count.
+/// Decides by the policy alone. `ended` is the state in which the task terminated at `ended_at`. `earlier` are the
+/// earlier restarts of its slot that still count.
 ///
 /// Without a limit, attempts that keep failing become less frequent. With a limit, the policy's delay stays constant: a
 /// longer one would move attempts out of the policy's window.

@@ -1,7 +1,7 @@
-//! Which spec a task gets that no update has asked for: a slot keeps its spec until the update moves it.
+//! Chooses the spec of a task that is created outside an update. A slot keeps its spec until the update reaches it.
 //!
-//! Otherwise a broken release that is held at its first task would spread with each crash, drain and deletion. Services
-//! of Docker's clients always get the spec in force, as in Swarm.
+//! Otherwise a broken release that has stalled at its first task would spread with each crash, drain and deletion.
+//! Services that Docker's clients have created always get the spec in force, as in Swarm.
 
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::{ON_DELETE, Order, PAUSED, Pace};
@@ -21,7 +21,7 @@ fn keeps_specs(input: &Input<'_>) -> bool {
         && input.state.supports(Feature::Rollouts)
 }
 
-/// The version of the tasks that serve while the spec in force is in doubt: its update is paused, or waits for a task
+/// Returns the spec version of the tasks that still serve, if the update is stalled: it is paused, or waits for a task
 /// that it has started.
 pub(super) fn stalled_at(input: &Input<'_>) -> Option<u64> {
     let Input { state, service, .. } = *input;
@@ -41,7 +41,7 @@ pub(super) fn stalled_at(input: &Input<'_>) -> Option<u64> {
     (status == Some(UpdateState::Paused) || input.rows().any(is_awaited)).then_some(serving.spec_version)
 }
 
-/// For a slot whose task has ended, must move, or is missing.
+/// Returns the spec version for a slot whose task has terminated, must move, or is missing.
 pub(super) fn of_replacement(input: &Input<'_>, slot: &Slot<'_>, number: u32) -> u64 {
     let (order, current) = (Order::of(&input.service.spec), input.service.spec_version);
     let wanted = slot.tasks().filter(|(_, row)| row.is_wanted());
@@ -60,15 +60,16 @@ pub(super) fn of_replacement(input: &Input<'_>, slot: &Slot<'_>, number: u32) ->
     }
 }
 
-/// For the successor of a task that must leave its node. Unless the spec in force is in doubt, this moves the slot:
-/// its new constraints may be the only way to another node.
+/// Returns the spec version for the successor of a task that must leave its node. It is the spec in force, because new
+/// constraints may be the only way to another node. If the update is stalled or skips this slot, the task's own spec is
+/// kept.
 pub(super) fn of_standby(input: &Input<'_>, row: &TaskRow) -> u64 {
     let is_held_back = keeps_specs(input) && !Order::of(&input.service.spec).updates(row.slot);
     if is_held_back || input.stalled_at.is_some() { row.spec_version } else { input.service.spec_version }
 }
 
-/// Stops a task for a client; `None` if that is done. During a rollout its successor is created with that, since the
-/// orchestrator could not distinguish this stop from a step of the rollout.
+/// Stops a task at a client's request. Returns `None` if that has been done already. During a rollout, the successor is
+/// created in the same group, because the orchestrator could not distinguish this stop from a step of the rollout.
 pub fn stop_task(state: &State, id: TaskId, env: &mut Env<'_>) -> Option<Group> {
     let task = state.reference(id)?;
     let (handle, row) = (task.handle(), state.row(task)?);
@@ -81,7 +82,7 @@ fn successor(state: &State, handle: u32, row: &TaskRow, env: &mut Env<'_>) -> Op
     let (input, order) = (Input::new(state, row.service?, service), Order::of(&service.spec));
     let is_outdated = row.spec_version != service.spec_version;
     let surges = paced::surges(&input);
-    // To delete a broken member or daemon is the way to give it a corrected template.
+    // Users delete the broken pod of a StatefulSet or DaemonSet to give it a corrected template.
     let is_replica = order.members.is_none() && row.slot > 0 && Pace::of(service).is_some();
     let keeps = surges || (is_outdated && (is_replica || state.is_ready(handle) || !order.updates(row.slot)));
     let has_one = state.rows_in_slot(input.reference, row.slot_key()).any(|(other, beside)| {

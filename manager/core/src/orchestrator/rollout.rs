@@ -86,11 +86,11 @@ fn add_slot(rollout: &mut Rollout, state: &State, service: &Service, rows: &[(u3
     rollout.waiting = rollout.waiting.or(newest.is_live().then_some(newest.id));
     rollout.has_given_up |= has_failed(newest) && slot::decide(state, handle, newest, now) == Decision::Leave;
     rollout.has_given_up |= newest.is_live() && in_place::is_stopped(state, handle);
-    // A policy with a limit has its own idea of too many attempts. An attempt that runs may still succeed.
+    // A policy with a limit decides by itself how many attempts are too many. An attempt that runs may still succeed.
     let is_limited =
         policy.max_attempts.is_some_and(|most| most > 0) && policy.window.is_none_or(|time| time.is_zero());
     let failures = restarts(state, handle) + usize::from(has_failed(newest));
-    // One start timeout is longer than many crashes.
+    // A single start timeout counts as a crash loop, because it takes longer than many crashes.
     let has_timed_out = |(handle, _): &(u32, &TaskRow)| {
         matches!(state.reason(*handle), Some(Reason::NotListening { has_ended: false, .. }))
     };

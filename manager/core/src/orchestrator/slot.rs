@@ -39,7 +39,7 @@ pub enum Verdict {
         /// When to judge again.
         until: Timestamp,
     },
-    /// Its task has ended, and the restart policy allows no other.
+    /// Its task has terminated, and the restart policy allows no replacement.
     Finished,
 }
 
@@ -81,7 +81,7 @@ impl<'a> Slot<'a> {
         self.tasks().filter(|(_, row)| row.is_live()).max_by_key(|(handle, row)| (row.created_index, *handle))
     }
 
-    /// Whether the newest task was created from another spec than the one in force.
+    /// Whether the newest task was created from a spec other than the spec in force.
     pub fn is_outdated(&self, service: &Service) -> bool {
         self.newest().is_some_and(|(_, row)| row.spec_version != service.spec_version)
     }
@@ -106,7 +106,7 @@ impl<'a> Slot<'a> {
         self.judge_keeping(state, now, &Kept::new())
     }
 
-    /// As [`Self::judge`], where the `kept` tasks stay on their nodes.
+    /// Like [`Self::judge`], but the `kept` tasks stay on their nodes.
     pub(super) fn judge_keeping(&self, state: &State, now: Timestamp, kept: &Kept) -> Verdict {
         let must_move = |state, row: &TaskRow| must_move(state, row).filter(|_| !kept.contains_key(&row.id));
         let mut live: Vec<(u32, &TaskRow)> = self.tasks().filter(|(_, row)| row.is_live()).collect();
@@ -135,7 +135,7 @@ impl<'a> Slot<'a> {
                 }),
             };
         }
-        // A task that was stopped leaves its slot empty; after one that ended by itself, the restart policy decides.
+        // A task that was stopped leaves its slot empty. If a task terminated by itself, the restart policy decides.
         let Some((handle, row)) = self.newest().filter(|(_, row)| row.desired <= TaskState::Running) else {
             return Verdict::Empty;
         };
@@ -146,8 +146,8 @@ impl<'a> Slot<'a> {
         }
     }
 
-    /// Starts prepared tasks whose time has come, or whose slot has no other task any longer. Also returns when the
-    /// next one is due.
+    /// Starts the prepared tasks whose start time has come, or whose slot's other tasks have stopped. Also returns when
+    /// the next task is due.
     pub fn start_ready(&self, state: &State, now: Timestamp) -> (Vec<Change>, Option<Timestamp>) {
         let (mut starts, mut next) = (Vec::new(), None);
         for (handle, row) in self.tasks().filter(|(_, row)| row.desired == TaskState::Ready && row.is_live()) {
@@ -168,11 +168,12 @@ impl<'a> Slot<'a> {
     }
 }
 
-/// Applies the restart policy to a task that ended. The delay begins when the cluster recorded the end: by a node's
-/// clock that is behind, it could already be over.
+/// Applies the restart policy to a task that has terminated. The delay begins when the cluster recorded the exit,
+/// because the node's clock may be so far behind that the delay would be over already.
 pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) -> Decision {
     let mut policy = state.spec_of(row).and_then(|spec| spec.task.restart.clone()).unwrap_or_default();
-    // Its node stopped it because the task whose network it shared has ended. That is no failure, and needs no delay.
+    // The node stopped this task because the task whose network it shared has exited. That is no failure, and needs no
+    // delay.
     if row.state == TaskState::Shutdown && state.spec_of(row).is_some_and(|spec| spec.task.shared_network().is_some()) {
         let restarts = state.extra(handle).map(|extra| extra.restarts.clone()).unwrap_or_default();
         return Decision::Replace { at: now, restarts };
@@ -180,17 +181,18 @@ pub(super) fn decide(state: &State, handle: u32, row: &TaskRow, now: Timestamp) 
     if state.spec_of(row).is_some_and(|spec| spec.task.restarts_in_place) {
         let was_restarted = || state.task_at(handle).and_then(|task| task.status.pod).is_some_and(|pod| pod.ends() > 0);
         if !matches!(row.state, TaskState::Complete | TaskState::Failed) {
-            // The policy is about the program's own exits.
+            // The task's policy covers only the program's own exits, so the default policy applies here.
             policy = skep_proto::model::task::RestartPolicy::default();
         } else if policy.max_attempts.is_some_and(|most| most > 0) && was_restarted() {
-            // Its node has made the attempts.
+            // The node has already made the attempts that the policy allows.
             return Decision::Leave;
         }
     }
     let is_scheduled =
         row.service.and_then(|service| state.services().lookup(service)).is_some_and(|s| s.runs.is_some());
     if is_scheduled {
-        // The run may have had a part of its effect, so only a policy repeats it. A rejected task has not run.
+        // A failed run may have done part of its work, so it is repeated only if the spec has a restart policy. A
+        // rejected task has not run, and is safe to repeat.
         if row.state == TaskState::Failed && state.spec_of(row).is_some_and(|spec| spec.task.restart.is_none()) {
             return Decision::Leave;
         }

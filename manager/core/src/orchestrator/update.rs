@@ -98,7 +98,7 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usiz
         Some(UpdateState::Updating | UpdateState::RollbackStarted) => {}
         Some(UpdateState::Completed | UpdateState::RollbackCompleted) | None => {
             if !outdated.is_empty() {
-                // The record first, because failures count from the start of the update.
+                // Record the start of the update first, because failures count from that time.
                 plan.groups.push(set_status(service, UpdateState::Updating, "update in progress", env.now, None));
             }
             return;
@@ -150,8 +150,8 @@ fn width(config: &UpdateConfig) -> usize {
     usize::try_from(config.parallelism).ok().filter(|width| *width > 0).unwrap_or(usize::MAX)
 }
 
-/// Removes waiting tasks that the update would not create now. When a lost node returns, all of its slots have a standby
-/// with the new spec, and each would stop the task that serves.
+/// Removes waiting tasks that the update would not create now. When a lost node comes back, each of its slots has a
+/// standby with the new spec, and each standby would stop the task that serves.
 fn out_of_turn(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize) -> Vec<Change> {
     let service = input.service;
     if Pace::of(service).is_some() {
@@ -162,7 +162,7 @@ fn out_of_turn(input: &Input<'_>, slots: &[OccupiedSlot<'_>], replaced: usize) -
     let is_paused = matches!(state, Some(UpdateState::Paused | UpdateState::RollbackPaused));
     let mut waiting = Vec::from_iter(slots.iter().filter_map(|slot| Some((slot, slot.waiting_successor(input)?))));
     waiting.sort_by_key(|(slot, next)| (next.state, Reverse(slot.number)));
-    // A pull is not given up: its task is judged when it is prepared.
+    // An image pull is not aborted. Its task is judged once it is prepared.
     waiting.retain(|(_, next)| !matches!(next.state, TaskState::Accepted | TaskState::Preparing));
     let updating = slots.iter().filter(|slot| slot.is_updating(service)).count() + replaced;
     let surplus =
@@ -190,7 +190,7 @@ pub(super) fn awaits_old_tasks(input: &Input<'_>) -> bool {
             .any(|(_, row)| row.spec_version != input.service.spec_version && may_run(row))
 }
 
-/// Starts new tasks beside that share of the old ones. [`crate::autoscale::canary`] decides how it ends.
+/// Starts new tasks beside `percent` of the old ones. [`crate::autoscale::canary`] decides how the canary ends.
 fn start_canaries(input: &Input<'_>, slots: &[OccupiedSlot<'_>], percent: u8, env: &mut Env<'_>, plan: &mut Plan) {
     let (outdated, new): (Vec<_>, Vec<_>) = slots.iter().partition(|slot| slot.is_outdated(input.service));
     let missing = (slots.len() * usize::from(percent)).div_ceil(100).saturating_sub(new.len());
@@ -198,7 +198,7 @@ fn start_canaries(input: &Input<'_>, slots: &[OccupiedSlot<'_>], percent: u8, en
         replace(input, slot, UpdateOrder::StartFirst, env, plan);
     }
     new.into_iter().for_each(|slot| restore_stable(input, slot, env, plan));
-    // The tasks of a canary that another update has overtaken.
+    // Stop the tasks of a canary that a newer update has superseded.
     let is_current = |row: &TaskRow| {
         row.spec_version == input.service.spec_version
             || input.service.canary.is_some_and(|c| c.stable == row.spec_version)
@@ -207,7 +207,8 @@ fn start_canaries(input: &Input<'_>, slots: &[OccupiedSlot<'_>], percent: u8, en
     plan.groups.extend(overtaken.filter_map(|(handle, row)| desire(handle, row, TaskState::Shutdown)).map(Group::of));
 }
 
-/// A slot whose canary has lost the stable task beside it begins again, or the canary would get all requests.
+/// Restarts a slot with the stable spec if its canary has lost the stable task beside it. Otherwise the canary would
+/// get all requests.
 fn restore_stable(input: &Input<'_>, slot: &OccupiedSlot<'_>, env: &mut Env<'_>, plan: &mut Plan) {
     let Some(version) = input.stable_version() else { return };
     let stable = || slot.tasks().filter(|(_, row)| row.spec_version == version);
@@ -241,7 +242,7 @@ pub(super) fn handover(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> Vec<Group>
     let serves = || Pace::of(input.service).is_none() || paced::is_available(input, slot.occupant.newest);
     let is_due = |(handle, row): &(u32, &TaskRow)| {
         slot.occupant.older.contains(handle)
-            // A task of an earlier spec takes over only in a move.
+            // If the newest task has an outdated spec, it takes over only in a move, from a task with the same spec.
             && (!slot.is_outdated(input.service) || row.spec_version == newest.spec_version)
             && ((slot.occupant.is_running && serves())
                 || (starts_after_others && newest.state >= TaskState::Ready)
@@ -251,8 +252,8 @@ pub(super) fn handover(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> Vec<Group>
     stops.map(Group::of).collect()
 }
 
-/// Creates the new task of a slot. If one has failed already while the old task keeps running, the restart policy
-/// decides on the next one.
+/// Creates the new task of a slot. If a new task has already failed while the old task keeps running, the restart
+/// policy decides on the next attempt.
 pub(super) fn replace(
     input: &Input<'_>,
     slot: &OccupiedSlot<'_>,
@@ -311,7 +312,7 @@ fn complete(
     now: Timestamp,
     plan: &mut Plan,
 ) {
-    // The judge of its answers may have asked for more time.
+    // The planner that judges the service's answers may have extended the monitoring period.
     let decided = service.decision.iter().filter(|_| service.spec.is_judged_by_answers() && !is_rollback);
     let started = slots.iter().filter_map(OccupiedSlot::newest).map(|row| row.updated_ms);
     let newest = started.chain(decided.map(|decision| decision.at.0)).filter(|ms| *ms >= began.0).max();

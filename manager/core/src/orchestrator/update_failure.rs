@@ -1,13 +1,13 @@
-//! Which faults of a new task fail its update.
+//! Decides which faults of a new task fail its update.
 //!
 //! | the new task | of a service without data | of a service with data |
 //! |---|---|---|
-//! | ends, and is not restarted in place | fails it | fails it |
-//! | crashes, and is restarted in place | fails it | fails it when the crashes continue |
-//! | is alive, but late or unhealthy | fails it | is left running, because it may be converting its data |
+//! | exits, and is not restarted in place | fails the update | fails the update |
+//! | crashes, and is restarted in place | fails the update | fails the update if the crashes continue |
+//! | is alive, but late or unhealthy | fails the update | is left running, because it may be converting its data |
 //!
-//! Some crashes are [excused](warm_up). An `update_config` of the user keeps Swarm's meaning: any
-//! early crash counts, and so does a task that turns unhealthy after it was ready.
+//! Some crashes are [excused](warm_up). An `update_config` that the user has written keeps Swarm's meaning: any early
+//! crash counts, and so does a task that turns unhealthy after it was ready.
 
 use skep_proto::model::service::UpdateConfig;
 use skep_proto::model::task::RestartCondition;
@@ -39,12 +39,13 @@ pub(super) fn fails(input: &Input<'_>, (handle, row): (u32, &TaskRow), config: &
             && !((is_starting || config.is_of_apply()) && holds_data(state, service)))
 }
 
-/// Whether a stop of the service's task stops a program with data: its own, or one in its network namespace.
+/// Whether stopping the service's task stops a program with data: the service itself, or a service in its network
+/// namespace.
 pub(crate) fn holds_data(state: &State, service: &Service) -> bool {
     service.spec.task.holds_data() || in_network_of(state, service).any(|other| other.spec.task.holds_data())
 }
 
-/// The services that run in the network namespace of `owner`, and so end with its task.
+/// The services that run in the network namespace of `owner`, and so stop when its task exits.
 pub(super) fn in_network_of<'a>(state: &'a State, owner: &'a Service) -> impl Iterator<Item = &'a Service> {
     let all = state.services().values().map(|other| &**other);
     all.filter(|other| other.spec.task.shared_network() == Some(&owner.spec.annotations.name))

@@ -1,7 +1,8 @@
-//! Which crashes count neither against an update nor against a release.
+//! Decides which crashes count neither against an update nor against a release.
 //!
-//! A database without a health check is ready before it accepts connections, and its clients crash until it does. So a
-//! crash is excused while a service that it may need starts in the same release, and for a minute afterwards.
+//! A database without a health check counts as ready before it accepts connections, and its clients crash until it
+//! does. So a crash is excused while a service that the crashing service may need starts in the same release, and for a
+//! minute afterwards.
 
 use std::time::Duration;
 
@@ -19,9 +20,10 @@ const WARM_UP: Duration = Duration::from_secs(60);
 pub fn excuses_crash(state: &State, service: &Service, at: Timestamp) -> bool {
     let name = &service.spec.annotations.name;
     let Some(release) = last_release(state, service) else { return false };
-    // Many files omit `depends_on`. But an update must not wait for each service that merely shares its uploads.
+    // Many files omit `depends_on`, so a service may need any service with data. A changed service is the exception:
+    // its update must not wait for each service that merely shares its uploads.
     let may_need_data = release.services.get(name) != Some(&Part::Changed);
-    // The task has waited for the other conditions.
+    // The other conditions excuse no crash, because the task has already waited for them.
     let is_unawaited = |one: &&Dependency| one.condition == Condition::Started;
     let may_need = |other: &Service| {
         let mut unawaited = service.spec.dependencies().iter().filter(is_unawaited);

@@ -1,7 +1,7 @@
 //! Required affinity and anti-affinity between pods (Kubernetes, "Assigning Pods to Nodes").
 //!
-//! Unlike the other filters it depends on the pods of other nodes and on the task's slot, so the tasks that it concerns
-//! are placed one at a time. Nothing of it is built unless a spec has a term.
+//! Unlike the other filters, this filter depends on the pods of other nodes and on the task's slot, so the tasks that
+//! it concerns are placed one at a time. Its data structures are built only if a spec has a term.
 
 #[cfg(test)]
 mod tests;
@@ -63,7 +63,7 @@ struct Peers<'a> {
 }
 
 struct Placed {
-    /// `None` for one that is on its way.
+    /// `None` for a task that this plan has just placed.
     task: Option<u32>,
     slot_key: Option<u32>,
     node: u32,
@@ -88,7 +88,7 @@ impl Candidate {
 }
 
 impl<'a> Neighbours<'a> {
-    /// `None` if no spec has a term.
+    /// Collects the pods on all nodes. Returns `None` if no spec has a term.
     pub(crate) fn of(state: &'a State) -> Option<Self> {
         let has_terms = |pod: &PodDetails| !(pod.pod_affinity.is_empty() && pod.pod_anti_affinity.is_empty());
         if !pods::exist(state) || !state.specs().any(|spec| PodDetails::of_task(&spec.task).is_some_and(has_terms)) {
@@ -108,7 +108,7 @@ impl<'a> Neighbours<'a> {
         for service in services {
             for (handle, row) in state.rows_of_service(service).filter(|(_, row)| row.occupies_node()) {
                 let why = must_move(state, row);
-                // On a lost node it would never be seen to stop.
+                // Ignore a stopping task on a lost node, because its exit would never be reported.
                 let Some(node) = row.node.filter(|_| row.is_live() || why != Some(MustMove::Lost)) else { continue };
                 let placed = Placed {
                     task: Some(handle),
@@ -123,7 +123,7 @@ impl<'a> Neighbours<'a> {
         Some(all)
     }
 
-    /// Counts a task that has got a node.
+    /// Counts a task that has just been placed on `node`.
     pub(crate) fn add(&mut self, candidate: Candidate, node: u32) {
         self.insert(candidate.identity, Placed { task: None, slot_key: None, node, is_live: true, must_move: false });
     }
@@ -153,7 +153,8 @@ impl<'a> Neighbours<'a> {
         let Some(pod) = self.pod(candidate.identity) else { return };
         let companions: Vec<Pod<'_>> = companions.iter().filter_map(|other| self.pod(other.identity)).collect();
         for term in pod.affinity {
-            // A pod that is leaving attracts none: its node may take no tasks, and it waits for its replacement.
+            // A pod that is leaving attracts no other pods: its node may accept no tasks, and the pod is waiting for
+            // its replacement.
             let staying =
                 self.selected(&pod, term).flat_map(|peers| &peers.tasks).filter(|one| one.is_live && !one.must_move);
             let wanted: Domains<'_> = staying.filter_map(|one| self.domain(one.node, term)).collect();
@@ -169,13 +170,14 @@ impl<'a> Neighbours<'a> {
         refused.add(Filter::PodAntiAffinity, nodes.retain(passes));
     }
 
-    /// The domains of the pods that the candidate avoids, and of those that avoid it.
+    /// Returns the domains of the pods that the candidate avoids, and of the pods that avoid the candidate.
     fn avoided(&self, candidate: Candidate, pod: &Pod<'a>) -> Domains<'_> {
         let mut avoided = Domains::new();
         for peers in self.groups.values() {
             let own = pod.anti_affinity.iter().filter(|term| self.selects(pod, term, &peers.pod));
             let theirs = peers.pod.anti_affinity.iter().filter(|term| self.selects(&peers.pod, term, pod));
-            // These wait for the candidate, or it for them.
+            // Ignore the tasks that the candidate replaces: they wait for the candidate, or the candidate waits for
+            // them.
             let is_replaced = |one: &Placed| {
                 peers.pod.identity.service == pod.identity.service
                     && (one.must_move || (candidate.replaces.is_some() && candidate.replaces == one.slot_key))
@@ -215,7 +217,7 @@ impl<'a> Neighbours<'a> {
         }
     }
 
-    /// `None` for a task that is no pod of kubectl.
+    /// Returns `None` if the task is not a pod that kubectl has created.
     fn pod(&self, identity: Identity) -> Option<Pod<'a>> {
         let (service, spec) =
             self.state.services().lookup(identity.service).zip(self.state.spec(identity.service, identity.version))?;

@@ -1,7 +1,7 @@
 //! PodDisruptionBudgets during a drain: which pods have to stay on their drained node for now.
 //!
-//! The pods that want to leave form one queue, and each budget lets as many of them go as it can spare. The order
-//! follows from the state alone, so the planners of different services and of volumes agree without a record.
+//! The pods that must leave form one queue, and each budget lets as many of them go as it can spare. The order follows
+//! from the state alone, so the planners of different services and of volumes agree without storing it.
 
 #[cfg(test)]
 mod tests;
@@ -58,7 +58,7 @@ pub fn kept(state: &State, reference: ServiceRef) -> Kept {
     kept
 }
 
-/// The best task of a slot.
+/// A pod, represented by the best task of its slot.
 struct Pod<'a> {
     service: &'a Service,
     reference: ServiceRef,
@@ -67,10 +67,11 @@ struct Pod<'a> {
     is_healthy: bool,
 }
 
-/// The place of a pod in the queue. One whose volume may find no other node is last, so that it delays no others.
+/// The position of a pod in the queue. A pod whose volume may find no other node comes last, so that it does not delay
+/// other pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
-    /// It costs a budget nothing.
+    /// Stopping an unhealthy pod costs a budget nothing.
     Unhealthy,
     Copying,
     WithoutVolume,
@@ -80,7 +81,7 @@ enum Turn {
 struct Account<'a> {
     budget: &'a Budget,
     desired: u64,
-    /// Healthy pods, without those that may leave.
+    /// The number of healthy pods, minus the pods that were already allowed to leave.
     left: u64,
 }
 
@@ -118,7 +119,8 @@ fn ready_node<'a>(state: &'a State, row: &TaskRow) -> Option<&'a Node> {
 }
 
 impl Pod<'_> {
-    /// `None` unless a drain would stop the pod before another one has taken its place.
+    /// Returns the pod's position in the queue. Returns `None` unless a drain would stop the pod before its replacement
+    /// runs.
     fn turn(&self, state: &State) -> Option<Turn> {
         let (row, spec) = (self.row, &self.service.spec);
         let node = ready_node(state, row).filter(|node| node.spec.availability == Availability::Drain)?;

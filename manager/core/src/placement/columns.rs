@@ -21,7 +21,7 @@ use super::filter::{Filter, allowances, plugins, runs_platform};
 use super::rank;
 use crate::store::{NodeRef, Reference, SharedSpec, State, Table};
 
-/// Classes of specs that are remembered at most. Beyond it all are dropped, and rebuilt when they are needed.
+/// The maximum number of cached classes of specs. Beyond it, all classes are dropped, and rebuilt when they are needed.
 const MAX_CLASSES: usize = 4096;
 
 /// One bit for each node handle.
@@ -52,7 +52,7 @@ impl Bits {
         self.0.get(handle as usize / 64).is_some_and(|word| word & (1 << (handle % 64)) != 0)
     }
 
-    /// Removes what `filter` lacks. Returns how many were removed.
+    /// Removes the handles that `filter` lacks. Returns how many were removed.
     fn and(&mut self, filter: &Self) -> usize {
         let mut lost = 0;
         for (at, word) in self.0.iter_mut().enumerate() {
@@ -63,7 +63,7 @@ impl Bits {
         lost
     }
 
-    /// Removes those that do not pass. Returns how many were removed.
+    /// Removes the handles that do not pass. Returns how many were removed.
     pub(crate) fn retain(&mut self, mut passes: impl FnMut(u32) -> bool) -> usize {
         let refused: Vec<u32> = self.iter().filter(|handle| !passes(*handle)).collect();
         refused.iter().for_each(|handle| self.set(*handle, false));
@@ -114,7 +114,8 @@ impl Class {
 /// The nodes that satisfy a class, and what is needed to check a node again.
 #[derive(Debug, Clone)]
 struct Matches {
-    /// Invalid constraints are refused when a service is created. One that an older release accepted matches no node.
+    /// Invalid constraints are refused when a service is created. If an earlier version of skep accepted one, this is
+    /// `None`, and no node matches.
     constraints: Option<Vec<Constraint>>,
     spec: TaskSpec,
     pod: Option<PodDetails>,
@@ -171,7 +172,8 @@ pub struct Cache {
     memory: Vec<i64>,
     classes: BTreeMap<Class, Matches>,
     preferences: BTreeMap<String, Values>,
-    /// The last plan has seen an affinity to pods, so any task, and the labels in any document, may decide a placement.
+    /// Whether the last plan saw an affinity between pods. Any task, and the labels in any document, may then decide a
+    /// placement.
     pub(crate) has_affinity: bool,
 }
 
@@ -331,7 +333,7 @@ impl Columns {
         }
     }
 
-    /// Treats a task as if it had left its node: its ports are free, and the reservations of `spec`.
+    /// Treats a task as if it had left its node: its ports count as free, and so do the reservations of `spec`.
     pub(crate) fn without(&mut self, node: u32, task: u32, spec: Option<&SharedSpec>) {
         self.leaving = Some(task);
         let Some(spec) = spec else { return };
@@ -343,8 +345,8 @@ impl Columns {
         }
     }
 
-    /// The nodes that can take a task of `spec`, not considering the service's other tasks. The others are counted at
-    /// the first filter that refuses them.
+    /// Returns the nodes that can take a task of `spec`, without considering the service's other tasks. Each other node
+    /// is counted in `refused`, at the first filter that refuses it.
     pub(crate) fn fitting(
         &self,
         state: &State,
@@ -370,7 +372,7 @@ impl Columns {
         refused.add(Filter::Plugins, alive.and(&matches.has_plugins));
         refused.add(Filter::Constraints, alive.and(&matches.satisfies));
         refused.add(Filter::Platform, alive.and(&matches.runs));
-        // The present record, which changes without new tasks.
+        // Read the storage from the service's present record, because it can change without new tasks.
         if let Some(storage) = state.services().get(spec.service.id).and_then(|service| service.spec.storage.as_ref()) {
             let node = |handle| state.nodes().at(handle);
             if super::mounts::needs_current_agent(&spec.task, storage) {
@@ -410,7 +412,7 @@ impl Columns {
     fn has_room(&self, state: &State, handle: u32, spec: &SharedSpec) -> bool {
         let at = handle as usize;
         let generic = || {
-            // Most specs reserve none, so the node is not looked up.
+            // Most specs reserve no generic resources, and then the node is not looked up.
             let node = spec.generic().next().and_then(|_| state.nodes().at(handle));
             spec.generic().all(|(kind, amount)| {
                 let total = node.and_then(|n| n.description.generic.get(kind)).copied().unwrap_or_default();

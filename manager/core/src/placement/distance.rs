@@ -2,8 +2,8 @@
 //!
 //! A term counts for both pods, as in Kubernetes. The members of a StatefulSet avoid each other's nodes without a term.
 //!
-//! A *member* is a pod of a StatefulSet, or a single pod with a volume, as operators of databases create them. Members
-//! that avoid each other are *siblings*: the loss of their common node may end a quorum.
+//! A *member* is a pod of a StatefulSet, or a single pod with a volume, such as the pods that database operators
+//! create. Members that avoid each other are *siblings*: if they shared a node, its loss could break their quorum.
 
 #[cfg(test)]
 mod tests;
@@ -75,7 +75,7 @@ impl<'a> Distance<'a> {
         Self { state, namespaces, workloads, expected: Vec::new() }
     }
 
-    /// Counts a pod that has just got a node.
+    /// Counts a pod that has just been placed on `node`.
     pub(crate) fn add(&mut self, pod: Pod, node: NodeId) {
         self.expected.push((pod, node));
     }
@@ -100,7 +100,7 @@ impl<'a> Distance<'a> {
                     let Some(value) = labels.get(*key) else { continue };
                     *avoided.weights.entry((*key).to_owned()).or_default().entry(value.clone()).or_default() += weight;
                 }
-                // Pods with a common claim cannot part.
+                // Pods that share a claim cannot run on different nodes.
                 let shares = || {
                     volumes(other, peer.slot)
                         .iter()
@@ -136,7 +136,8 @@ impl<'a> Distance<'a> {
         Some((&self.namespaces[outer], &self.namespaces[outer].workloads[inner]))
     }
 
-    /// Where the pods of a service are. A member is where its volume is or goes, also between two of its tasks.
+    /// Returns the nodes of a service's pods. A member counts as being on the node that has or is getting its volume,
+    /// even between two of its tasks.
     fn places(&self, reference: ServiceRef, service: &Service) -> BTreeSet<(Pod, NodeId)> {
         let state = self.state;
         let mut places = BTreeSet::from_iter(self.expected.iter().copied().filter(|(pod, _)| pod.service == reference));
@@ -188,7 +189,7 @@ pub fn crowded(state: &State) -> Vec<CrowdedMember> {
             on_nodes.entry(row.node).or_default().push(row);
         }
     }
-    // The newest task has joined the others, so it is the one to leave.
+    // The newest task arrived last on its node, so it is the one that should leave.
     let mut rows = Vec::from_iter(on_nodes.into_values().filter(|rows| rows.len() > 1).flatten());
     if rows.is_empty() {
         return Vec::new();

@@ -30,7 +30,7 @@ pub(crate) fn must_move(state: &State, row: &TaskRow) -> Option<MustMove> {
         .then_some(MustMove::Unwanted)
 }
 
-/// Whether the task waits for the network namespace of a service that has gone to other nodes since.
+/// Whether the task waits for the network namespace of a service that has since moved to other nodes.
 fn awaits_network_in_vain(state: &State, row: &TaskRow) -> bool {
     if row.state >= TaskState::Starting || row.slot == 0 {
         return false;
@@ -57,8 +57,8 @@ pub fn must_stop(state: &State, row: &TaskRow, node: &Node) -> bool {
     any_record(state, row, node, is_stopping)
 }
 
-/// Whether a task may start on a node that is not active, because a failed move has stopped the task before it. A full
-/// node takes it only if the volume has failed to leave.
+/// Whether a task may start on a node that is not active, because a failed move has stopped its predecessor there. A
+/// full node accepts the task only if the volume has failed to leave.
 pub fn may_return(state: &State, row: &TaskRow, node: &Node) -> bool {
     any_record(state, row, node, |record| record.interrupted && (!node.is_full() || record.recovery_failure.is_some()))
 }

@@ -20,7 +20,8 @@ pub(crate) fn takes_tasks(node: &Node) -> bool {
 
 /// Whether a node satisfies constraints and platform, which do not depend on its tasks.
 pub(super) fn satisfies_placement(node: &Node, placement: &Placement) -> bool {
-    // Invalid constraints are refused when a service is created. One that an older release accepted matches no node.
+    // Invalid constraints are refused when a service is created. If an earlier version of skep accepted one, it matches
+    // no node.
     let holds = |text: &String| constraint::parse(text).is_ok_and(|c| c.matches(node));
     placement.constraints.iter().all(holds) && runs_platform(node, placement)
 }

@@ -1,4 +1,4 @@
-//! Chooses nodes for groups of services that have to run together, before the services exist in that form.
+//! Chooses nodes for groups of services that have to run together, before their specs are stored.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use skep_proto::model::{Meta, Service, ServiceId, ServiceMode, ServiceSpec};
 use super::columns::{Bits, Cache, Columns, Refused};
 use crate::store::{Reference, SharedSpec, State};
 
-/// The least loaded node that has room for each group, after the groups before it have taken theirs.
+/// Returns for each group the least loaded node that has room for it, after the earlier groups have been placed.
 pub fn fit(state: &State, groups: &[ServiceGroup]) -> Vec<GroupFit> {
     let mut cache = Cache::default();
     cache.refresh(state);
@@ -20,7 +20,7 @@ pub fn fit(state: &State, groups: &[ServiceGroup]) -> Vec<GroupFit> {
     groups.iter().map(|group| fit_one(state, &mut cache, &mut columns, group)).collect()
 }
 
-/// The present tasks of a member give way to its new ones.
+/// Frees the resources of a service's present tasks, because its new tasks will replace them.
 fn release(state: &State, columns: &mut Columns, name: &str) {
     let service = state.services().named(name).and_then(|service| state.services().reference(service.id));
     let rows = service.into_iter().flat_map(|service| state.rows_of_service(service));
@@ -62,7 +62,7 @@ fn fit_one(state: &State, cache: &mut Cache, columns: &mut Columns, group: &Serv
     GroupFit::Node(node.id)
 }
 
-/// A service without replicas still needs a node that would take one.
+/// Returns the number of tasks that need room. A service without replicas still needs a node that would take one task.
 fn tasks(spec: &ServiceSpec) -> u64 {
     match spec.mode {
         ServiceMode::Replicated { replicas: tasks } | ServiceMode::ReplicatedJob { max_concurrent: tasks, .. } => {
@@ -72,7 +72,7 @@ fn tasks(spec: &ServiceSpec) -> u64 {
     }
 }
 
-/// Without the ports of the host: the member's own tasks hold them now.
+/// Prepares a spec for the filters. Its host ports are left out, because the service's own tasks hold them now.
 fn shared(spec: &ServiceSpec) -> SharedSpec {
     SharedSpec::of(&Arc::new(Service {
         id: ServiceId(0),

@@ -1,8 +1,8 @@
-//! A member of a StatefulSet has one holder: its next task starts only when the last one has ended (Kubernetes, "Force
-//! Delete StatefulSet Pods").
+//! A member of a StatefulSet has one *holder*: its next task starts only when its last task has exited (Kubernetes,
+//! "Force Delete StatefulSet Pods").
 //!
-//! A lost node reports no end. Its task holds the member until the node returns, or until the managers mark the task
-//! as orphaned. `orchestrator/members.rs` says when they do.
+//! A lost node reports no exit. Its task holds the member until the node comes back, or until the managers mark the
+//! task as orphaned. `orchestrator/members.rs` says when they do.
 
 use skep_cluster::state::HeldMember;
 use skep_proto::model::feature::Feature;
@@ -14,12 +14,12 @@ use super::eviction::{MustMove, must_move};
 use super::mounts;
 use crate::store::{ServiceRef, State, TaskRow};
 
-/// Whether the rule applies to the service.
+/// Whether the service's slots are members, which have one holder each.
 pub(crate) fn has_members(state: &State, service: &Service) -> bool {
     Order::of(&service.spec).members.is_some() && state.supports(Feature::Members)
 }
 
-/// Whether the rule applies to the task.
+/// Whether the task belongs to a member. A pre-deploy step does not.
 pub(crate) fn is_member(state: &State, row: &TaskRow) -> bool {
     !row.is_step()
         && row.service.and_then(|own| state.services().lookup(own)).is_some_and(|own| has_members(state, own))
@@ -29,7 +29,7 @@ pub(crate) fn is_lost(state: &State, row: &TaskRow) -> bool {
     must_move(state, row) == Some(MustMove::Lost)
 }
 
-/// The tasks of one StatefulSet, and of removed ones of its name, whose members have the same names.
+/// The tasks of one StatefulSet, and of removed StatefulSets with the same name, whose members have the same names.
 pub(crate) struct Holders<'a> {
     state: &'a State,
     services: Vec<ServiceRef>,
@@ -43,9 +43,9 @@ impl<'a> Holders<'a> {
         has_members(state, service).then(|| Self { state, services: all.map(|(reference, _)| reference).collect() })
     }
 
-    /// The task whose end `next` needs before it gets a node.
+    /// Returns the task that must exit before `next` gets a node.
     ///
-    /// A task that is only prepared may be placed beside its predecessor, unless that is lost: the predecessor would
+    /// A task that is only prepared may be placed while its predecessor runs, unless the predecessor is lost: it would
     /// then be stopped for a task that cannot start.
     pub(crate) fn awaited_by(&self, next: &TaskRow) -> Option<&'a TaskRow> {
         self.others(next).find(|other| {
@@ -63,7 +63,8 @@ impl<'a> Holders<'a> {
     }
 }
 
-/// Why a task waits for `holder`; `None` if that is being stopped, which ends by itself.
+/// Explains why a task waits for `holder`. Returns `None` if the holder is merely being stopped, because that wait ends
+/// by itself.
 pub(crate) fn explain(state: &State, holder: &TaskRow) -> Option<Reason> {
     let node = &state.nodes().lookup(holder.node?).filter(|_| is_lost(state, holder))?.description.hostname;
     Some(Reason::other(format!(

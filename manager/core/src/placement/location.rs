@@ -1,7 +1,7 @@
-//! Where a task must run to find its data.
+//! Finds where a task must run to reach its data.
 //!
-//! A record decides. Without one, the reports of nodes do; and until a node has reported a new volume, it is where its
-//! task was placed.
+//! The record of a volume decides. Without a record, the reports of the nodes decide. A new volume that no node has
+//! reported yet is assumed to be where its task was placed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::store::{NodeRef, ServiceRef, State, TaskRow};
 
 /// A node reports a new volume within this time.
 pub(crate) const REPORTED_WITHIN: Duration = Duration::from_secs(10);
-/// Nodes that an explanation names.
+/// The maximum number of nodes that an explanation names.
 const NAMED: usize = 10;
 
 /// The nodes that can run a task with its data.
@@ -111,7 +111,8 @@ impl Locator {
         binding.fold(Location::Anywhere, |all, volume| both(query.state, all, self.locate_volume(query, volume)))
     }
 
-    /// A task was placed in this version: its pinned volumes that did not exist are on its node from now on.
+    /// Notes that a task was placed on `node`. Its pinned volumes that do not exist yet count as being on that node
+    /// from now on.
     pub fn record_placement(&mut self, query: Query<'_>, node: NodeRef) {
         for volume in mounts::of_slot(query.spec, query.service, query.slot) {
             if volume.is_pinned {
@@ -185,9 +186,9 @@ impl Locator {
     }
 }
 
-/// Where the apply has found room for all users of a new volume.
+/// Returns the node on which the apply has found room for all users of a new volume.
 fn home(query: Query<'_>, volume: &TaskVolume) -> Option<NodeRef> {
-    // Further replicas with a volume each are no part of the group, and are spread.
+    // Further replicas that each have their own volume are not part of the group, and are spread over the nodes.
     let is_of_group = |storage: &&ServiceStorage| query.slot == 1 || storage.volumes.contains(&volume.name);
     let home = mounts::storage(query.service).filter(|_| volume.is_pinned).filter(is_of_group)?.home?;
     query.state.nodes().reference(home)
@@ -218,7 +219,7 @@ pub(crate) fn owner(state: &State, record: &ClusterVolume) -> Result<NodeRef, Vo
     Ok(reference)
 }
 
-/// For a slot without a record of its own: other slots or services have used the volume.
+/// Locates a volume that other slots or services have used, for a slot that has no record of its own.
 fn among_records(query: Query<'_>, volume: TaskVolume, records: &[Arc<ClusterVolume>]) -> Location {
     let owners: Vec<Result<NodeRef, VolumeProblem>> = records.iter().map(|record| owner(query.state, record)).collect();
     let nodes: Vec<NodeRef> = owners.iter().flatten().copied().collect();
@@ -265,7 +266,7 @@ fn among(query: Query<'_>, volume: TaskVolume, mut nodes: Vec<NodeRef>) -> Locat
     Location::Required { volume, nodes }
 }
 
-/// Those of `nodes` on which other slots of the service have a task.
+/// Returns the nodes among `nodes` on which other slots of the service have a task.
 fn in_use(query: Query<'_>, nodes: &[NodeRef]) -> Vec<NodeRef> {
     let rows = query.state.rows_of_service(query.reference);
     let others = rows.filter(|(_, other)| other.slot != query.slot && other.occupies_node());
@@ -281,7 +282,7 @@ fn last_of_slot(query: Query<'_>) -> Option<(&TaskRow, NodeRef)> {
     placed.max_by_key(|(row, _)| row.created_index)
 }
 
-/// The location of a task with the volumes of both.
+/// Combines two locations into the location of a task that needs the volumes of both.
 fn both(state: &State, first: Location, second: Location) -> Location {
     use Location::{Anywhere, Nowhere, Preferred, Required};
     match (first, second) {

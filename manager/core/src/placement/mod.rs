@@ -1,15 +1,15 @@
-//! Answers where a task can run. The scheduler, the orchestrator and the planners of volumes all ask here, and this
-//! module imports none of them. Pure.
+//! Pure functions that decide where a task can run. The scheduler, the orchestrator and the planners of volumes all use
+//! this module, and it imports none of them.
 //!
 //! | question | answer |
 //! |---|---|
 //! | Does a node suit a spec, whatever runs there? | [`filter`], [`skep_proto::model::constraint`] |
 //! | Which nodes have room for a task now, and which is best? | `columns`, `affinity`, `service_tasks`, [`rank`] |
-//! | Which pods does it prefer not to be beside? | `distance` |
+//! | Which pods does a pod prefer to avoid? | `distance` |
 //! | Where is the data of a task? | [`location`], [`mounts`] |
-//! | Does a removed service still write to it? | `writers` |
-//! | May an earlier task of its member still run? | `holder` |
-//! | Which node would take tasks that do not wait for one yet? | [`targets`], [`preferred_node`] |
+//! | Does a removed service still write to that data? | `writers` |
+//! | May an earlier task of the same member still be running? | `holder` |
+//! | Which node would take tasks that are not pending yet? | [`targets`], [`preferred_node`] |
 //! | Which node has room for services that share storage? | [`groups`] |
 //! | Must a task leave its node, and may it? | [`eviction`], `budget` |
 
@@ -57,8 +57,8 @@ pub fn preferred_node(state: &State, service: ServiceRef, version: u64, now: Tim
     Domain::of(keys, &cache.preferences(state, &spec.task.placement.preferences)).place(&mut |_| None)
 }
 
-/// Whether a task that finds no node would fit on the node of an earlier task of its slot if that one stopped. A task
-/// that runs beside the earlier one must find resources of its own, and can only take over the host-mode ports.
+/// Whether a task that finds no node would fit on the node of an earlier task of its slot if the earlier task stopped.
+/// A task that runs beside the earlier task must find resources of its own, and can only take over the host-mode ports.
 pub fn needs_room_of(state: &State, task: &TaskRow, earlier: (u32, &TaskRow), starts_after: bool) -> bool {
     let is_refused = task.state == TaskState::Pending
         && task.service.is_some_and(|service| {

@@ -1,8 +1,8 @@
 //! The volumes of a task's spec whose data other nodes cannot access.
 //!
-//! There are two kinds. *Pinned* volumes exist once for all tasks that use them: claims of manifests, and those in a
-//! service's [`ServiceStorage`]. Of the other, *local* ones, each node has its own, as in Docker, so replicas on several
-//! nodes have one each.
+//! There are two kinds. A *pinned* volume exists once for all tasks that use it: the claims of manifests and the
+//! volumes in a service's [`ServiceStorage`] are pinned. A *local* volume exists separately on each node, as in Docker,
+//! so replicas on several nodes each have their own.
 
 use std::collections::BTreeMap;
 
@@ -21,9 +21,9 @@ pub struct TaskVolume {
     pub name: String,
     pub is_pinned: bool,
     pub is_written: bool,
-    /// The file does not name it.
+    /// The Compose file does not name the volume.
     pub is_anonymous: bool,
-    /// Those for its protection.
+    /// The labels that configure the volume's protection.
     pub labels: Labels,
 }
 
@@ -34,8 +34,8 @@ impl TaskVolume {
         self.is_pinned || !service.spec.may_start_empty()
     }
 
-    /// Whether a slot starts again without this copy, because its node is lost. Many images declare a volume that they
-    /// never write to, which is not worth waiting for.
+    /// Whether a slot starts again without this copy, because the copy is an empty anonymous volume and its node is
+    /// lost. Many images declare a volume that they never write to, which is not worth waiting for.
     pub fn is_given_up(&self, state: &State, service: &Service, record: &ClusterVolume) -> bool {
         if !self.is_anonymous || record.users.iter().any(|user| user.service != service.spec.annotations.name) {
             return false;
@@ -81,18 +81,19 @@ pub fn needs_any(service: &Service) -> bool {
     has_any(&service.spec.task) || storage(service).is_some_and(|storage| !storage.beside.is_empty())
 }
 
-/// `None` where its volumes have Swarm's meaning.
+/// Returns the storage of the service, or `None` if its volumes behave as in Swarm.
 pub fn storage(service: &Service) -> Option<&ServiceStorage> {
     if service.spec.may_start_empty() { None } else { service.spec.storage.as_deref() }
 }
 
-/// Whether an agent of an earlier release would start the task without the files of its apply.
+/// Whether an agent of an earlier version of skep would start the task without the files that its apply has sent.
 pub(super) fn needs_current_agent(spec: &TaskSpec, storage: &ServiceStorage) -> bool {
     let mut mounts = spec.containers.iter().flat_map(|container| &container.mounts);
     mounts.any(|mount| matches!(MountRole::of(mount, Some(storage)), MountRole::Folder(_) | MountRole::Copy(_)))
 }
 
-/// The volumes for the task of a slot, by name. A name that depends on more than the slot matches no volume.
+/// Returns the volumes for the task of a slot, sorted by name. A volume is left out if the template of its name depends
+/// on more than the slot.
 pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume> {
     let mut volumes: BTreeMap<String, TaskVolume> = BTreeMap::new();
     let storage = storage(service);
@@ -114,7 +115,7 @@ pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume>
 }
 
 pub fn of_task(state: &State, row: &TaskRow) -> Vec<TaskVolume> {
-    // Storage is recorded without new tasks.
+    // Use the service's present record, because its storage can change without new tasks.
     let present = row.service.and_then(|service| state.services().lookup(service));
     state.spec_of(row).map(|spec| of_slot(&spec.task, present.unwrap_or(&spec.service), row.slot)).unwrap_or_default()
 }
@@ -146,7 +147,8 @@ pub fn conflicts(state: &State, service: &Service, spec: &TaskSpec, slot: u32, o
     own.iter().any(|volume| volume.is_written && shared(volume) && (is_new || is_on_node(volume)))
 }
 
-/// Whether a task on `node` that is being stopped still writes to a volume of this one.
+/// Whether a task on `node` that is being stopped still writes to a volume that a task of `spec` in `slot` must write
+/// to alone.
 pub fn has_stopping_writer(state: &State, service: &Service, spec: &TaskSpec, slot: u32, node: NodeRef) -> bool {
     let mut stopping = state.rows_on_node(node).filter(|(_, other)| other.occupies_node() && !other.is_live());
     has_any(spec) && stopping.any(|(_, other)| conflicts(state, service, spec, slot, other))
@@ -156,7 +158,7 @@ pub fn has_stopping_writer(state: &State, service: &Service, spec: &TaskSpec, sl
 pub fn recorded(state: &State, row: &TaskRow) -> Vec<String> {
     let service = row.service.and_then(|service| state.services().lookup(service));
     let node = row.node.and_then(|node| state.nodes().lookup(node));
-    // The task of a global service has no other place, and no record.
+    // The task of a global service cannot run on another node, and its volumes have no record.
     let (Some(service), Some(node), 1..) = (service, node, row.slot) else { return Vec::new() };
     let is_own = |user: &VolumeUser| user.slot == row.slot && user.service == service.spec.annotations.name;
     let has_data = |volume: &TaskVolume| match state.volume_on(&volume.name, node.id) {

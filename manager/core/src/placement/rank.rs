@@ -12,11 +12,11 @@ use skep_proto::model::Node;
 /// The order of the fields is the ranking. The node is last, so that the order is total and deterministic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
-    /// Recent failures of tasks of the spec on the node; zero below the number that counts.
+    /// The number of recent failures of the spec's tasks on the node; zero if there are too few to count.
     pub failures: u32,
     /// The task mounts the daemon's socket, and the node is a worker, whose socket does not show the cluster.
     pub lacks_cluster_api: bool,
-    /// The weight of the pods beside the node that the pod prefers to avoid.
+    /// The total weight of the pods near the node that the task's pod prefers to avoid.
     pub avoided: u32,
     /// Tasks of the service on the node.
     pub own: u32,

@@ -9,13 +9,13 @@ use super::columns::Columns;
 use super::rank::Key;
 use crate::store::{Reference, ServiceRef, SharedSpec, State};
 
-/// Placements of one spec in one round, so that a large service does not delay a small one.
+/// The maximum number of placements of one spec in one round, so that a large service does not delay a small one.
 pub(crate) const ROUND: usize = 500;
 /// How long a failure counts against its node (swarmkit's value).
 const FAILURE_MEMORY: Duration = Duration::from_secs(5 * 60);
-/// Failures from which on they take precedence over an even spread. swarmkit requires five. Here failures are counted
-/// in the history of tasks, so that a new leader knows them too, and by default the history contains only four tasks of
-/// a slot.
+/// The number of failures at which avoiding a node takes precedence over an even spread. swarmkit requires five. skep
+/// counts failures in the history of tasks, so that a new leader knows them too, and by default the history contains
+/// only four tasks of a slot.
 const MIN_FAILURES: u32 = 3;
 
 /// Tasks of the service that is being placed, by node. The columns are reset for each spec.
@@ -31,7 +31,7 @@ impl ServiceTasks {
         self.used.drain(..).for_each(|handle| (self.tasks[handle as usize], self.failures[handle as usize]) = (0, 0));
         self.tasks.resize(state.nodes().handles(), 0);
         self.failures.resize(state.nodes().handles(), 0);
-        // When a task is placed that waits for the other tasks of its slot to stop, those no longer count.
+        // If the task to place waits for the other tasks of its slot to stop, these tasks no longer count.
         let successors = state.unplaced_of(service, version).filter(|(_, row)| row.desired == TaskState::Ready);
         let replaced: BTreeSet<u32> = successors.take(ROUND).map(|(_, row)| row.slot_key()).collect();
         for (_, row) in state.rows_of_service(service) {

@@ -10,8 +10,8 @@ use super::rank::Domain;
 use super::service_tasks::ServiceTasks;
 use crate::store::{Reference, ServiceRef, SharedSpec, State};
 
-/// The free resources of nodes, less those of tasks that are on their way. A task is named by its service, whose present
-/// spec it will have.
+/// The free resources of nodes, minus the reservations of tasks that are moving there. A task is identified by its
+/// service, whose present spec it will have.
 pub struct Targets<'a> {
     state: &'a State,
     now: Timestamp,
@@ -61,10 +61,10 @@ impl<'a> Targets<'a> {
         self.distance.get_or_insert_with(|| Distance::of(self.state))
     }
 
-    /// The one of `nodes` that the scheduler prefers among those with room for all `tasks`.
+    /// Returns the node among `nodes` that has room for all `tasks`, and that the scheduler prefers.
     ///
     /// # Errors
-    /// The explanation why none has.
+    /// The explanation why no node has room.
     pub fn best(&mut self, nodes: &[NodeId], tasks: &[ServiceRef]) -> Result<NodeId, String> {
         let state = self.state;
         let mut fitting = Bits::default();

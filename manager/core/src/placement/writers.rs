@@ -1,4 +1,4 @@
-//! A task waits for those of removed services that write to its storage: it may be their successor under a new name.
+//! Makes a task wait while tasks of removed services write to its storage. It may be their successor under a new name.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use skep_proto::model::{NodeState, Service, TaskSpec};
 
 use crate::store::{State, TaskRow};
 
-/// What the tasks of removed services still write to, each with their stack.
+/// The storage that tasks of removed services still write to, each with the stack of that service.
 pub struct RemovedWriters<'a>(BTreeSet<(Option<&'a String>, MountSource)>);
 
 impl<'a> RemovedWriters<'a> {

@@ -24,9 +24,10 @@ fn read(state: &State, document: &Document) -> Namespace {
     document.read().unwrap_or_else(|_| Namespace::closed(document.namespace(), services))
 }
 
-/// The labels of the pod in a slot; 0 for those that all pods of the spec have.
+/// The labels of the pod in a slot. Slot 0 returns the labels that all pods of the spec have.
 pub fn labels(workload: &Workload, service: &Service, spec: &SharedSpec, slot: u32) -> Labels {
-    // The document has the labels of the newest template. Containers have those of their own, among its annotations.
+    // The document has the labels of the newest template. For an earlier spec, use the labels of its container, which
+    // has the labels of its own template among its annotations.
     let earlier = spec.task.containers.first().filter(|_| spec.service.spec_version != service.spec_version);
     let mut labels = earlier.map_or(&workload.labels, |container| &container.labels).clone();
     if let Some(ordinal) = slot.checked_sub(1).filter(|_| workload.has_members) {

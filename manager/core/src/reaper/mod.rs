@@ -12,12 +12,13 @@ use crate::store::{Change, Group, Kind, Matching, Reference, ServiceRef, State, 
 
 /// How long a node may be away before its tasks count as lost (swarmkit).
 const ORPHAN_AFTER: Duration = Duration::from_secs(24 * 3600);
-/// Tasks deleted in one round.
+/// The maximum number of tasks that one round deletes.
 const ROUND: usize = 2000;
 
 #[derive(Debug, Default)]
 pub struct Reaper {
-    /// As the last plan for the cluster saw them. Any change may release the last address of one.
+    /// The networks that are being removed, as of the last plan for the cluster. Any change may release the last
+    /// address of one of them.
     removed: Matching<Network>,
     away: Matching<Node>,
 }
@@ -117,7 +118,8 @@ fn is_away(state: NodeState) -> bool {
     matches!(state, NodeState::Down | NodeState::Disconnected)
 }
 
-/// Marks the tasks of nodes that have been away too long as orphaned. No time proves that a member has ended.
+/// Marks the tasks of nodes that have been away too long as orphaned. Members are exempt, because no length of time
+/// proves that a member has stopped.
 fn orphans(state: &State, away: &Matching<Node>, env: &Env<'_>, plan: &mut Plan) {
     for (reference, node) in away.values().filter_map(|node| Some((state.nodes().reference(node.id)?, node))) {
         let at = node.meta.updated_at.after(ORPHAN_AFTER);

@@ -48,7 +48,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Plans again at `at`, unless it will earlier.
+    /// Plans again at `at`, unless an earlier time is set already.
     pub fn recheck(&mut self, at: Timestamp) {
         self.recheck_at = Some(self.recheck_at.map_or(at, |earlier| earlier.min(at)));
     }
@@ -95,8 +95,8 @@ pub fn start_planners(runner: &mut impl Runner, lease_wait: LeaseWait, reports: 
     runner.run(reaper::Reaper::default());
 }
 
-/// Runs a part of a plan, and returns the message of its panic. Every leader would fail on the same object, so one
-/// object must not end a planner.
+/// Runs a part of a plan, and returns the panic message if it panics. Every leader would fail on the same object, so
+/// one object must not stop a planner.
 pub fn isolate<T>(part: impl FnOnce() -> T) -> Result<T, String> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(part)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());

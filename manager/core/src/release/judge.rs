@@ -21,13 +21,13 @@ const STALLED: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     Pending,
-    /// All new tasks are ready, and are still being watched.
+    /// All new tasks are ready, but are still being monitored.
     Serving,
     Succeeded,
     Failed(Box<Failure>),
 }
 
-/// `since` is when its specs came into force.
+/// Judges a release. `since` is the time at which its specs came into force.
 pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp) -> Verdict {
     let (mut members, began) = (Vec::new(), one.document.meta.created_at);
     for name in one.release.services.keys() {
@@ -36,7 +36,8 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
         };
         members.push(member);
     }
-    // A one-off's failure waits for the verdict on the others, which it must not cut short.
+    // The failure of a one-off is reported only after the other services are judged, so that it does not cut their
+    // verdict short.
     let (mut of_one_off, mut of_waiting, mut others) = (None, None, Vec::new());
     for (member, part) in members.iter().zip(one.release.services.values()) {
         let Some(cause) = cause(state, member, *part, (since, now)) else {
@@ -47,7 +48,7 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
         if one.release.one_offs.contains(member.name()) {
             of_one_off.get_or_insert(Failure { is_of_one_off: true, ..failure });
         } else if failure.task.is_none() {
-            // It may only have waited for the steps of another one.
+            // No task has failed, so this service may only have waited for the pre-deploy steps of another service.
             of_waiting.get_or_insert(failure);
         } else {
             return Verdict::Failed(Box::new(failure));
@@ -58,7 +59,8 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     }
     let members = others;
     let unready = members.iter().filter(|member| !member.is_ready());
-    // The others probably wait for that one.
+    // Blame a service that may be converting its data, or else the one with the fewest dependencies. The other unready
+    // services probably wait for it.
     let unready =
         unready.min_by_key(|member| (!member.rollout.may_be_converting, member.service.spec.dependencies().len()));
     let Some(late) = unready.or_else(|| members.iter().find(|member| !is_stable(member, now))) else {
@@ -67,7 +69,8 @@ pub fn judge(state: &View, one: &StoredRelease, since: Timestamp, now: Timestamp
     if members.iter().all(|member| is_stalled(member, since, now)) {
         return Verdict::Failed(Box::new(failure(state, late, Cause::Stalled, (began, now))));
     }
-    // A task that has just crashed is ready for a moment at each attempt, and a canary has only some of the requests.
+    // Readiness can mislead: a crashing task is ready for a moment at each attempt, and a canary gets only some of the
+    // requests.
     let is_doubtful = |member: &&Member| {
         member.service.canary.is_some()
             || (!is_checked(member) && now < member.rollout.ready_at.after(STARTED))
@@ -91,7 +94,8 @@ fn cause(state: &View, member: &Member, part: Part, (since, now): (Timestamp, Ti
     }
 }
 
-/// Whether its tasks prove that they are ready.
+/// Whether the service's tasks must prove that they are ready: by completing, by listening on their ports, or by
+/// passing a health check.
 fn is_checked(member: &Member) -> bool {
     let spec = &member.service.spec;
     let mut checks = spec.task.containers.iter().flat_map(|container| &container.healthcheck);

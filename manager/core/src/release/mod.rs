@@ -1,10 +1,11 @@
-//! The planner of releases: from the apply that has begun one to its verdict, and its undo.
+//! The planner of releases. It follows a release from the apply that began it to its verdict, and undoes it if it
+//! fails.
 //!
 //! | file | decides |
 //! |---|---|
-//! | `judge` | whether it has succeeded or failed |
-//! | `undo_choice` | which services return after a failure |
-//! | `undo` | the steps for that |
+//! | `judge` | whether a release has succeeded or failed |
+//! | `undo_choice` | which services are rolled back after a failure |
+//! | `undo` | the steps of the undo |
 //! | `status` | what a client is shown |
 
 mod judge;
@@ -27,14 +28,16 @@ use skep_proto::model::{Document, Timestamp};
 use self::judge::Verdict;
 use crate::view::View;
 
-/// Between two looks at an open release: at first, and after a minute or for a large stack.
+/// The intervals at which an open release is checked. The second applies once the release has not changed for a minute,
+/// and to large stacks.
 const POLL: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 const LARGE: usize = 100;
-/// A release that is not the last one of a stored revision is kept this long for its clients, among so many.
+/// A finished release is kept this long for its clients, if it is among the `KEPT` newest. The last release of a stored
+/// revision is kept as long as that revision.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
 const KEPT: usize = 20;
 
-/// The leader's next steps for the releases of a stack, and when to look again.
+/// Returns the leader's next steps for the releases of a stack, and the time at which to plan again.
 pub fn plan(state: &View, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {
     let all = StoredRelease::all(state, stack);
     let mut open = Vec::from_iter(all.iter().filter(|one| one.release.state.is_open()));
@@ -65,7 +68,7 @@ fn advance(
 ) -> Vec<Action> {
     let (release, meta) = (&one.release, one.document.meta);
     let replaced = || Replaced::all(state, one, read);
-    // An earlier manager may have stored a release, and none of its changes.
+    // A manager of an earlier version may have stored a release without writing any of its changes.
     let mut others = all.iter().map(|other| &other.release).filter(|own| own.written.is_some() || own.state.is_open());
     let successor = others.find_map(|other| Some((other.revision, *other.supersedes.get(&release.number)?)));
     let step = match (&release.state, release.written, successor) {

@@ -48,7 +48,8 @@ pub(super) fn of_service(state: &View, member: &Member) -> ServiceStatus {
     }
 }
 
-/// What a task does at present. Unlike [`trouble`], it is no part of a verdict, which outlasts the task.
+/// Describes what the failed or waiting task of a service is doing now. Unlike [`trouble`], this text never becomes
+/// part of a verdict, because a verdict outlasts the task.
 fn activity(state: &View, member: &Member) -> Option<&'static str> {
     if member.rollout.may_be_converting {
         return None;
@@ -74,7 +75,7 @@ fn old_tasks(state: &View, member: &Member) -> usize {
     state.tasks_of(member.service.id).iter().filter(serves).count()
 }
 
-/// The trouble comes last, since clients append a line of the log.
+/// Prefixes `trouble` with the number of old tasks. `trouble` comes last, because clients append a log line to it.
 fn with_old_tasks(count: usize, trouble: &str) -> String {
     let old = match count {
         0 => return trouble.to_owned(),
@@ -121,7 +122,7 @@ fn trouble(state: &View, member: &Member) -> Option<String> {
     }
 }
 
-/// A short reason for the end of a failed task.
+/// Says briefly why a failed task has exited.
 pub fn end_of(task: &Task) -> String {
     let crash = task.in_place().and_then(|status| status.last_crash()).map(|run| run.exit_code);
     match (&task.status.reason, task.status.exit_code.or(crash)) {

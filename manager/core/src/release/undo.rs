@@ -1,6 +1,6 @@
-//! Puts back what a failed release has changed.
+//! Undoes the changes of a failed release.
 //!
-//! No apply begins while the leader writes an undo, so that no plan is made of a stack that is half undone.
+//! No apply begins while the leader writes an undo, so that no plan is based on a stack that is half undone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use crate::view::View;
 /// What a release has replaced, with the documents that hold it.
 pub(super) type Before = [(Arc<Document>, Replaced)];
 
-/// For the tasks of a failed release to end, and the containers of Compose to start.
+/// How long an undo waits for the tasks of a failed release to exit, and for Compose's containers to start again.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(180);
-/// For the services that stay to show whether they work. One that fails in this time returns by its own rollback.
+/// How long an undo waits for the services that stay at the new version to show whether they work. A service that fails
+/// in this time is rolled back by its own update.
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The state of a release that has just failed.
+/// Decides what to undo of a release that has just failed, and returns the release's next state.
 pub(super) fn decide(
     state: &View,
     one: &StoredRelease,
@@ -44,7 +45,8 @@ pub(super) fn decide(
     if !is_written(&failure.service) {
         culprit = culprit.and_then(|own| Member::of(state, own.service.spec.task.shared_network()?, now));
     }
-    // A manual rollback keeps the spec that it leaves, and concerns only its service.
+    // A manual rollback must not undo the release, because it concerns only its own service. Unlike an automatic
+    // rollback, it keeps the abandoned spec in `previous`.
     let wants_undo = |member: &Member| match &member.service.spec.update {
         _ if member.is_rolled_back() => member.service.previous.is_none(),
         Some(update) => update.failure_action == FailureAction::Rollback,
@@ -68,7 +70,7 @@ pub(super) fn decide(
     }
 }
 
-/// Whether nobody has given the service other tasks since the release.
+/// Whether nobody has changed the spec of the service's tasks since the release. An automatic rollback does not count.
 pub(super) fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
     let is_automatic_rollback = service.previous.is_none() && service.update_status.is_some();
     is_automatic_rollback || one.release.written.is_some_and(|written| service.spec_version <= written.index)
@@ -95,7 +97,7 @@ pub(super) fn advance(
             Some(one.with_state(State::Undoing(with(Undo { began: Some(now), versions, ..undo.clone() }))))
         }
         Some(began) => {
-            // Only an earlier manager begins an apply at this time.
+            // Only a manager of an earlier version begins an apply during an undo, and so supersedes the release.
             let steps = if is_superseded { Vec::new() } else { steps(state, one, replaced, undo) };
             if !steps.is_empty() {
                 return steps;
@@ -114,7 +116,7 @@ pub(super) fn advance(
     step.into_iter().map(Action::from).collect()
 }
 
-/// The verdict on an undo that is written; `None` while its services are returning.
+/// Judges an undo whose changes are all written. Returns `None` while its services are still being rolled back.
 fn watch(state: &View, one: &StoredRelease, failure: &Failure, is_superseded: bool, now: Timestamp) -> Option<Step> {
     let undo = &failure.undo;
     let failed = |undo: Undo| Some(one.with_state(State::Failed(Failure { undo, ..failure.clone() })));
@@ -142,8 +144,8 @@ fn watch(state: &View, one: &StoredRelease, failure: &Failure, is_superseded: bo
     }
 }
 
-/// The undo as it has turned out. `None` while a service that stays is still being updated, because the verdict must
-/// say which version it runs.
+/// Returns the actual outcome of the undo. Returns `None` while a service that stays at the new version is still being
+/// updated, because the verdict must say which version that service runs.
 fn settled(state: &View, one: &StoredRelease, undo: &Undo, now: Timestamp) -> Option<Undo> {
     let (mut settled, may_wait) = (undo.clone(), now < one.document.meta.updated_at.after(SETTLING_TIMEOUT));
     for member in undo.kept.iter().filter_map(|name| Member::of(state, name, now)) {
@@ -167,7 +169,7 @@ fn unstarted(state: &View, undo: &Undo, now: Timestamp) -> BTreeSet<String> {
     kept.filter(|one| !one.is_ready() && !one.rollout.has_started).map(|one| one.name().to_owned()).collect()
 }
 
-/// A service whose restored spec has failed too, and was rolled back in turn.
+/// Finds a service whose restored spec has failed too, so that it was rolled back to the new version.
 fn relapsed<'a>(state: &View, undo: &'a Undo, now: Timestamp) -> Option<&'a String> {
     undo.versions.iter().find_map(|(name, version)| {
         let member = Member::of(state, name, now)?;
@@ -177,7 +179,7 @@ fn relapsed<'a>(state: &View, undo: &'a Undo, now: Timestamp) -> Option<&'a Stri
 
 /// The next writes of an undo; none when it is done.
 fn steps(state: &View, one: &StoredRelease, replaced: &Before, undo: &Undo) -> Vec<Action> {
-    // First, since they may have the ports, routes and volumes of those that return.
+    // Added services are removed first, because they may hold the ports, routes and volumes of the services to restore.
     let added = undo.removed.iter().filter_map(|name| state.service_named(name));
     let removals = Vec::from_iter(
         added.filter(|service| !service.pending_delete).map(|service| Step::RemoveService(service.id).into()),
@@ -202,7 +204,8 @@ fn steps(state: &View, one: &StoredRelease, replaced: &Before, undo: &Undo) -> V
     replaced.iter().cloned().filter_map(action).collect()
 }
 
-/// `None` if the service has returned by itself, or if a user has changed or removed it.
+/// Returns the step that restores the earlier spec of a service. Returns `None` if the service has already been rolled
+/// back, or if a user has changed or removed it.
 fn restore(state: &View, one: &StoredRelease, spec: ServiceSpec, has_completed: bool) -> Option<Step> {
     let Some(present) = state.service_named(&spec.annotations.name) else {
         let was_removed = !one.release.services.contains_key(&spec.annotations.name);
@@ -216,7 +219,8 @@ fn restore(state: &View, one: &StoredRelease, spec: ServiceSpec, has_completed: 
 /// An earlier spec as an undo writes it; `None` if the service has it already.
 pub(super) fn as_restored(state: &View, mut spec: ServiceSpec, present: &Service) -> Option<ServiceSpec> {
     spec.inherit_storage(&present.spec, Rewrite::Rollback);
-    // What has failed the release may make the pages of the earlier version fail too.
+    // The cause of the failed release may make the pages of the earlier version fail too, so the undo does not await
+    // them.
     spec.update.iter_mut().for_each(|update| update.awaited_pages.clear());
     (!spec.is_like(&with_network_names(&present.spec, state))).then_some(spec)
 }

@@ -1,14 +1,14 @@
-//! Which services of a failed release return, which are removed, and which stay.
+//! Chooses which services of a failed release are rolled back, which are removed, and which stay at the new version.
 //!
-//! skep cannot see what a program has done to its data, or to its database. So it undoes little.
+//! skep cannot see what a program has done to its data or to its database, so it undoes little in a stack with data.
 //!
-//! | the stack | the service | when the release fails |
+//! | the stack | the service | when the release fails, the service |
 //! |---|---|---|
-//! | has no data | any | returns, so that one version runs |
+//! | has no data | any | is rolled back, so that one version runs |
 //! | has data | does not fail | stays |
-//! | has data | fails, and has no data of its own | returns |
-//! | has data | waits for a one-off that has failed | returns |
-//! | has data | has data, and keeps ending or has never started | returns |
+//! | has data | fails, and has no data of its own | is rolled back |
+//! | has data | waits for a one-off that has failed | is rolled back |
+//! | has data | has data, and keeps exiting or has never started | is rolled back |
 //! | has data | has data, and has started | stays, however late it is |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +42,8 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culpr
     };
     let members = written(state, one, now);
 
-    // Compose's containers cannot reach the stack's services, so all of them return or none.
+    // Compose's containers cannot reach the stack's services, so either all services are handed back to Compose or none
+    // is.
     let can_hand_back = |(member, part): &(Member, Part)| {
         let is_same = containers.iter().any(|old| is_same_program(old, one.stack(), &member.service.spec));
         *part == Part::Created
@@ -55,7 +56,7 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culpr
         undo.restarted = containers.iter().map(|found| found.name.clone()).collect();
         return undo;
     }
-    // A first release stays, so that the user can look at it.
+    // The first release of a stack is not undone, so that the user can inspect it.
     let is_created = |name: &String| one.release.services.get(name) == Some(&Part::Created);
     if earlier.is_empty() && services.iter().all(|service| is_created(&service.spec.annotations.name)) {
         return undo;
@@ -66,7 +67,8 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culpr
             _ if *part == Part::Created => !is_running_one_off(member),
             Some(update) => update.failure_action == FailureAction::Rollback && earlier.contains_key(name),
             None if was_running.contains(name) => true,
-            // A one-off. If it keeps failing, it would keep trying its migration under the earlier release.
+            // The service is a one-off. One that keeps failing is rolled back, or it would keep trying its migration
+            // under the earlier release.
             None => member.rollout.failed.is_some() && !member.rollout.has_given_up && earlier.contains_key(name),
         };
         let into = match part {
@@ -74,12 +76,12 @@ pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culpr
             Part::Created if wants_return && may_return(member, part) => &mut undo.removed,
             _ if member.is_rolled_back() || (wants_return && may_return(member, part)) => &mut undo.restored,
             _ if member.service.spec.update.is_some() || was_running.contains(name) => &mut undo.kept,
-            // A one-off has no version that runs.
+            // A one-off does not keep running, so it is not listed as staying at the new version.
             _ => continue,
         };
         into.insert(name.clone());
     }
-    // A service that returns may need a removed one without naming it.
+    // Restore the services that the release has removed: a rolled-back service may need them without naming them.
     if !has_data || !undo.is_empty() {
         let is_gone =
             |name: &&&String| !one.release.services.contains_key(**name) && state.service_named(name).is_none();
@@ -96,15 +98,15 @@ pub(super) fn nothing(state: &View, one: &StoredRelease, now: Timestamp) -> Undo
     Undo { kept: kept.collect(), ..Undo::default() }
 }
 
-/// The services that the release has created or changed, and nobody else since.
+/// Returns the services that the release has created or changed, and that nobody has changed since.
 fn written(state: &View, one: &StoredRelease, now: Timestamp) -> Vec<(Member, Part)> {
     let parts = one.release.services.iter().filter(|(_, part)| matches!(part, Part::Created | Part::Changed));
     let members = parts.filter_map(|(name, part)| Some((Member::of(state, name, now)?, *part)));
     members.filter(|(member, _)| is_untouched(one, &member.service)).collect()
 }
 
-/// Whether its own rollback has led to the version of a superseded release, and that works. `earlier` is the spec from
-/// before that release, if the service had one.
+/// Whether the service's own rollback has led to the version of a superseded release, and that version works. `earlier`
+/// is the spec from before the superseded release, if the service had one.
 fn works_as_superseded(state: &View, member: &Member, earlier: Option<&ServiceSpec>) -> bool {
     member.is_rolled_back()
         && earlier.map_or(!member.keeps_ending(), |earlier| {
@@ -112,25 +114,26 @@ fn works_as_superseded(state: &View, member: &Member, earlier: Option<&ServiceSp
         })
 }
 
-/// Whether a service of a stack with data has failed in a way that lets it return.
+/// Whether a service of a stack with data has failed in a way that allows rolling it back.
 fn has_failed(member: &Member, part: Part, culprit: &str) -> bool {
     let rollout = &member.rollout;
     if member.name() == culprit {
         return !member.may_have_written();
     }
-    // The crashes of any other may still end. Its own update rolls it back if they do not.
+    // A service other than the culprit may still recover from its crashes. If it does not, its own update rolls it
+    // back.
     let has_own_rollback = part == Part::Changed && member.service.spec.update.is_some();
     rollout.has_given_up || (rollout.failed.is_some() && !has_own_rollback && !member.has_storage())
 }
 
-/// Whether the new version cannot start before `one_off` has completed. Its own update fails with the one-off, a moment
-/// before or after the release does.
+/// Whether the new version of the service cannot start before `one_off` has completed. The service's update fails
+/// together with the one-off, a moment before or after the release fails.
 fn awaits_completion(member: &Member, one_off: &str) -> bool {
     let is_awaited = |one: &Dependency| one.service == one_off && one.condition == Condition::CompletedSuccessfully;
     !member.rollout.has_started && member.service.spec.dependencies().iter().any(is_awaited)
 }
 
-/// It may be a migration, which must not be cut short.
+/// A running one-off may be a migration, which must not be interrupted.
 fn is_running_one_off(member: &Member) -> bool {
     member.service.spec.update.is_none() && member.rollout.is_busy
 }
@@ -147,9 +150,11 @@ pub(super) fn closed_routes(state: &View, replaced: &Before, undo: &Undo) -> BTr
     closed
 }
 
-/// A service that stays at the new version keeps what it may need, and what it has taken from another.
+/// Adjusts `undo` so that a service that stays at the new version keeps the services that it may need, and the ports,
+/// routes and storage that it has taken from another service.
 fn keep_together(undo: &mut Undo, state: &View, earlier: &BTreeMap<&String, &ServiceSpec>, culprit: &str) {
-    // It may use any new service without naming it. But one that fails must make room for the one that it replaced.
+    // A service that stays may use any new service without naming it, so new services stay too. Only the culprit is
+    // removed, to make room for the service that it replaced.
     if !undo.kept.is_empty() && undo.restored.iter().all(|name| state.service_named(name).is_some()) {
         undo.kept.extend(undo.removed.iter().filter(|name| *name != culprit).cloned());
         undo.removed.retain(|name| name == culprit);
@@ -195,7 +200,7 @@ fn is_same_program(container: &FoundContainer, stack: &str, spec: &ServiceSpec) 
         && spec.task.images().next().and_then(version) == version(&container.image)
 }
 
-/// Whether both need one published port or one route.
+/// Whether the two services have a published port or a route in common.
 fn share_entrance(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let routes = |spec: &ServiceSpec| BTreeSet::from_iter(spec.routes().iter().map(route::Route::address));
     one.ports().any(|port| other.ports().any(|own| own.overlaps(port))) || !routes(one).is_disjoint(&routes(other))

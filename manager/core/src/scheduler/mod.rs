@@ -35,9 +35,9 @@ pub use crate::placement::columns::Cache;
 
 /// How often a full window is checked.
 const WINDOW_POLL: Duration = Duration::from_millis(20);
-/// The same for the share of one node.
+/// How often a node that has used up its share of the window is checked.
 const NODE_POLL: Duration = Duration::from_millis(100);
-/// How often a task looks for the one whose network it shares.
+/// How often a waiting task checks for the task whose network namespace it shares.
 const OWNER_POLL: Duration = Duration::from_millis(500);
 
 /// The planner. It has one key, because all placements compete for the same resources.
@@ -57,7 +57,7 @@ impl Planner for Scheduler {
 
     fn touched(&self, touched: &Touched, state: &State) -> Vec<()> {
         let is_needed = state.unplaced().next().is_some() || state.explanations().next().is_some();
-        // Of tasks, only a waiting one, or one that releases resources, changes what can be placed.
+        // Only a task that is pending, or that releases resources, changes what can be placed.
         let matters = |handle| state.row_at(handle).is_none_or(|row| row.state == TaskState::Pending || !row.is_live());
         let is_due = self.cache.has_affinity
             || touched.objects.iter().any(|o| matches!(o.kind, Kind::Node | Kind::Service | Kind::ClusterVolume))
@@ -77,7 +77,7 @@ pub fn plan(state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
     plan_within(&Room::unlimited(), state, cache, now)
 }
 
-/// The same for about as many tasks as there is room for: the last spec may exceed it.
+/// Like [`plan`], but places only about as many tasks as `room` allows. The tasks of the last spec may exceed it.
 fn plan_within(room: &Room, state: &State, cache: &mut Cache, now: Timestamp) -> Plan {
     if room.tasks == 0 {
         return Plan { groups: Vec::new(), recheck_at: Some(now.after(WINDOW_POLL)) };
@@ -158,7 +158,8 @@ impl Round<'_> {
                 let reason = Reason::other(format!("the scheduler failed, which is a defect of skep: {defect}"));
                 self.plan.groups.extend(self.state.explain_spec(service, version, Some(&reason)).map(Group::of));
             }
-            // They wait for their node: on another one they would be spread unevenly.
+            // Tasks whose node has used up its share of the window wait for that node. On other nodes they would be
+            // spread unevenly.
             if self.plan.groups.extract_if(before.., |group| !self.room.admits(group)).count() > 0 {
                 self.plan.recheck(self.now.after(NODE_POLL));
             }
@@ -173,7 +174,8 @@ impl Round<'_> {
         let query = Query { state, reference: service, service: record, spec: &spec.task, slot: 0, now: self.now };
         let rows: Vec<(u32, &TaskRow)> = state.unplaced_of(service, version).take(ROUND).collect();
         if spec.task.written().next().is_some() {
-            // The end of those tasks triggers another plan. No reason is stored: clients take one for a lack of nodes.
+            // Wait for the tasks of removed services that write to this storage; their exit triggers another plan. No
+            // reason is stored, because clients would interpret it as a lack of nodes.
             let removed = self.removed.get_or_init(|| RemovedWriters::of(state));
             if record.pending_delete || removed.hold_back(record, &spec.task) {
                 return;
@@ -222,17 +224,17 @@ impl Round<'_> {
             }
             placed = self.place_on(&fitting, &unbound, spec, None, &mut refused);
         }
-        // The service may have been bound to its volumes until now.
+        // Delete the explanations of single tasks, which remain if the service was bound to its volumes until now.
         unbound[placed..].iter().for_each(|(handle, row)| self.explain_task(*handle, row, None));
         let reason = (placed < unbound.len()).then(|| refused.explain(&spec.task));
         self.plan.groups.extend(state.explain_spec(service, version, reason.as_ref()).map(Group::of));
     }
 
-    /// Whether a member's task waits for the end of another one, which triggers another plan.
+    /// Whether a member's task waits for an earlier task to exit. That exit triggers another plan.
     fn awaits_holder(&mut self, holders: &Holders<'_>, handle: u32, row: &TaskRow, query: Query<'_>) -> bool {
         let Some(holder) = holders.awaited_by(row) else { return false };
         let reason = holder::explain(self.state, holder);
-        // The task gets no node for lack of its volume, and that explanation says more.
+        // If the task also lacks its volume, report that instead, because it is the more useful explanation.
         let lacks_volume = match self.volumes.locate(Query { slot: row.slot, ..query }) {
             Location::Nowhere(_) => true,
             Location::Required { nodes, .. } => reason.is_some() && nodes.iter().all(|node| Some(*node) == holder.node),
@@ -308,7 +310,7 @@ impl Round<'_> {
         if let Some(owner) = spec.task.shared_network() {
             return self.place_beside(owner, required.map(|_| nodes), (handle, row), spec, query);
         }
-        // The end of that task triggers another plan.
+        // Wait while a stopping task still writes to the volume. Its exit triggers another plan.
         if nodes.iter().any(|node| has_stopping_writer(query, *node)) {
             return self.explain_task(handle, row, None);
         }
@@ -351,16 +353,16 @@ impl Round<'_> {
         }
         let waits = || Reason::other(format!("waits for a task of {owner}, whose network it shares"));
         self.explain_task(handle, row, Some(if within.is_empty() { waits() } else { refused.explain(&spec.task) }));
-        // The placement of another task triggers no plan.
+        // Poll, because the placement of the owner's task triggers no plan.
         self.plan.recheck(self.now.after(OWNER_POLL));
     }
 
-    /// Says why one task waits; `None` deletes that.
+    /// Records why one task waits. `None` deletes the explanation.
     fn explain_task(&mut self, handle: u32, row: &TaskRow, reason: Option<Reason>) {
         self.plan.groups.extend(self.state.explain_task(handle, row, reason.as_ref()).map(Group::of));
     }
 
-    /// Assigns one task to the best of these nodes, or of all.
+    /// Assigns one task to the best of `nodes`, or to the best of all nodes if `nodes` is `None`.
     fn place_within(
         &mut self,
         nodes: Option<&Bits>,
@@ -405,7 +407,8 @@ impl Round<'_> {
     }
 }
 
-/// Whether the task must wait until another one on `node` has stopped writing. On a node that is down it waits anyway.
+/// Whether the task must wait until another task on `node` has stopped writing. If the node is down, the task waits
+/// anyway.
 fn has_stopping_writer(query: Query<'_>, node: NodeRef) -> bool {
     let Query { state, service, spec, slot, .. } = query;
     state.nodes().lookup(node).is_some_and(|node| node.state == NodeState::Ready)

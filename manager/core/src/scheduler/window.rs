@@ -1,8 +1,8 @@
-//! Back pressure: how many tasks may be assigned that their nodes have not accepted yet. Pure.
+//! Back pressure: limits the number of tasks that are assigned, but that their nodes have not accepted yet. Pure.
 //!
-//! Sending a task to its node, and its endpoint to the others, costs far more than placing it. Without a limit, a burst
-//! of tasks would delay heartbeats and Raft until sessions break, which adds to the load. The limit also
-//! applies per node, so an unresponsive node cannot block assignments to the others.
+//! Sending a task to its node, and its endpoint to the other nodes, costs far more than placing it. Without a limit, a
+//! burst of tasks would delay heartbeats and Raft until sessions break, which adds to the load. The limit also applies
+//! per node, so an unresponsive node cannot block assignments to the others.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::store::{Change, Group, NodeRef, State, TaskRef};
 
 /// The smallest window, in tasks.
 pub(super) const MIN_SIZE: usize = 512;
-/// Beyond that, the window is the number of tasks that were accepted in this time. It exceeds the time for which that
-/// status is held back, so the window grows until the cluster is the limit.
+/// Above its minimum, the window is the number of tasks that were accepted in this time. This time is longer than the
+/// status `accepted` is held back, so the window grows until the cluster's capacity is the limit.
 const TARGET_DELAY: Duration = Duration::from_secs(2);
-/// One node has this part of the window.
+/// One node may use at most `1 / SHARES` of the window.
 const SHARES: usize = 3;
 /// After this time a task no longer counts: its node may be lost.
 pub(super) const EXPIRY: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ pub(super) const EXPIRY: Duration = Duration::from_secs(5);
 pub(super) struct Window {
     /// Tasks that are not accepted yet, with the time of their assignment.
     open: Vec<(TaskRef, Timestamp)>,
-    /// How many were accepted, and when that was seen.
+    /// How many tasks were accepted, and when that was observed.
     accepted: VecDeque<(usize, Timestamp)>,
 }
 
@@ -33,12 +33,13 @@ pub(super) struct Window {
 #[derive(Debug)]
 pub(super) struct Room {
     pub tasks: usize,
-    /// Nodes that have their share.
+    /// Nodes that have used up their share of the window.
     pub full: BTreeSet<NodeRef>,
 }
 
 impl Window {
-    /// There is none until a quarter of the window is free, because each plan reads all nodes.
+    /// Returns what may be assigned now. There is no room until a quarter of the window is free, because each plan
+    /// reads all nodes.
     pub(super) fn room(&mut self, state: &State, now: Timestamp) -> Room {
         let mut accepted = 0;
         self.open.retain(|(task, at)| {

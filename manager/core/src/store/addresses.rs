@@ -1,9 +1,11 @@
 //! Addresses of networks: which are in use, and where the search for the next one continues.
 //!
 //! The families are stored separately. IPv4 addresses are small and many, so they have dense tables. IPv6 addresses
-//! only cost memory for networks that use them. The IPv4 address of a task on its first network is in its row, and the
-//! IPv6 address there is in a table of its own, at some 20 bytes instead of 200 in the rare part. All other addresses
-//! are in the rare part.
+//! only cost memory for networks that use them.
+//!
+//! A task's IPv4 address on its first network is in its row. Its IPv6 address on that network is in a table of its own,
+//! where it takes about 20 bytes instead of 200 in the task's rare part (`TaskExtra`). All other addresses are in the
+//! rare part.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -102,7 +104,7 @@ impl State {
         self.cursors.v4.get(&network.handle()).map(|address| (*address).into())
     }
 
-    /// The same for IPv6.
+    /// The IPv6 address of a network that was allocated last.
     pub fn address_cursor6(&self, network: NetworkRef) -> Option<Ipv6Addr> {
         self.cursors.v6.get(&network.handle()).copied()
     }

@@ -42,7 +42,7 @@ pub(super) struct NewTask<'a> {
     pub after: Option<TaskRef>,
 }
 
-/// What happens to the rare part when a row is written.
+/// What happens to a task's rare part ([`TaskExtra`]) when its row is written.
 pub(super) enum Extra {
     Keep,
     Set(TaskExtra),
@@ -78,7 +78,8 @@ impl State {
         }
         let mut created = Vec::new();
         let result = match group.changes.as_slice() {
-            // Each change is checked completely before it is written, so a single change needs no copy to return to.
+            // Each change is checked completely before it is written, so a single change needs no copy of the state for
+            // a rollback.
             [one] => self.change(context, one, &mut created),
             many => {
                 let (before, mark) = (self.clone(), context.touched.mark());
@@ -397,7 +398,7 @@ impl State {
         }
     }
 
-    /// Removes a node from its tasks, and marks those that have not ended as orphaned.
+    /// Removes a node from its tasks, and marks the tasks that are not dead as orphaned.
     pub(super) fn orphan_tasks_of(&mut self, context: &mut Context<'_>, node: NodeRef) {
         let handles: Vec<u32> = self.rows_on_node(node).map(|(handle, _)| handle).collect();
         for handle in handles {

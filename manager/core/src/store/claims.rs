@@ -1,4 +1,5 @@
-//! The VXLAN identifiers and subnets of all networks, as runs of numbers: a free one is found without reading the others.
+//! The VXLAN identifiers and subnets of all networks, stored as runs of consecutive numbers. A free identifier or
+//! subnet is found without reading the networks.
 
 use std::net::IpAddr;
 
@@ -7,7 +8,8 @@ use ipnet::IpNet;
 use skep_proto::model::Network;
 use skep_proto::model::addressing::Family;
 
-/// The store keeps the claims of different networks apart. Cheap to clone.
+/// The identifiers and subnets that are in use. The store ensures that the claims of different networks do not overlap.
+/// Cheap to clone.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Claims {
     vnis: Runs,
@@ -37,7 +39,8 @@ impl Claims {
         self.vnis.end_within(vni.into(), vni.into()).map_or(Some(vni), |end| u32::try_from(end + 1).ok())
     }
 
-    /// The number of the last address of the claims that overlap `subnet`, and of those that follow without a gap.
+    /// If claims overlap `subnet`, returns the last address of these claims and of the claims that follow them without
+    /// a gap, as a number.
     pub fn overlap(&self, subnet: IpNet) -> Option<u128> {
         let runs = if Family::of(subnet.addr()) == Family::V4 { &self.v4 } else { &self.v6 };
         runs.end_within(number(subnet.network()), number(subnet.broadcast()))
@@ -65,7 +68,7 @@ pub fn number(address: IpAddr) -> u128 {
 struct Runs(OrdMap<u128, u128>);
 
 impl Runs {
-    /// The last run that has one of these numbers.
+    /// Returns the last run that contains a number from `first` to `last`, inclusive.
     fn last_within(&self, first: u128, last: u128) -> Option<(u128, u128)> {
         self.0.get_prev(&last).map(|(start, end)| (*start, *end)).filter(|(_, end)| *end >= first)
     }

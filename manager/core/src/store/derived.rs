@@ -121,8 +121,8 @@ fn move_key<K: Ord + Clone>(set: &mut OrdSet<K>, old: Option<K>, new: Option<K>)
 }
 
 impl Derived {
-    /// Updates the indexes for a task that was created (`old` is none), changed, or deleted (`new` is none). `spec` is
-    /// the one it was created from, which never changes.
+    /// Updates the indexes for a task that was created (`old` is `None`), changed, or deleted (`new` is `None`). `spec`
+    /// is the spec that the task was created from, which never changes.
     pub(super) fn task(
         &mut self,
         handle: u32,
@@ -162,7 +162,7 @@ impl Derived {
         move_key(&mut self.node_indexes, old.map(|node| node.index), new.map(|node| node.index));
     }
 
-    /// The same for a network.
+    /// Updates the indexes for a network that was created, changed or deleted.
     pub(super) fn network(&mut self, old: Option<&Network>, new: Option<&Network>) {
         if let Some(old) = old {
             if let Some(vni) = old.vni {

@@ -1,11 +1,12 @@
 //! The latest changes of Kubernetes' objects, from which watches are served.
 //!
-//! It is in no snapshot and no digest: a manager that restores a snapshot begins with an empty log.
+//! The log is not part of snapshots or of the digest. A manager that restores a snapshot begins with an empty log.
 
 use imbl::Vector;
 use skep_cluster::state::DocumentChange;
 
-/// Limits of the log. Bytes are those of the replaced versions, which nothing else may hold.
+/// The limits of the log. The byte limit counts the replaced versions of documents, which only the log may still keep
+/// in memory.
 const MAX_CHANGES: usize = 10_000;
 const MAX_BYTES: usize = 8 << 20;
 

@@ -99,7 +99,7 @@ pub enum Change {
         /// Chosen at random by the proposer.
         id: TaskId,
         service: ServiceRef,
-        /// Version of the spec that the task is created from: the present or the previous one.
+        /// Version of the spec that the task is created from. The store must still have that version.
         spec_version: u64,
         /// Slot from 1; 0 for a task of a global service.
         slot: u32,
@@ -107,7 +107,8 @@ pub enum Change {
         node: Option<NodeRef>,
         /// Ready or running.
         desired: TaskState,
-        /// With desired state ready: when it becomes running, in milliseconds since the epoch; 0 for another condition.
+        /// If the desired state is ready: when it becomes running, in milliseconds since the epoch. 0 if the task waits
+        /// for another condition.
         start_ms: u64,
         /// Restarts that count against the policy's limit, oldest first.
         restarts: Vec<u64>,
@@ -327,7 +328,7 @@ pub enum Refusal {
     SpecGone,
     #[error("the node cannot take the task: {reason}")]
     NodeRefuses { reason: NodeReason },
-    /// The change is inconsistent, by a defect of the proposer.
+    /// The change is inconsistent, or breaks a rule that has no variant of its own, such as that a route has one owner.
     #[error("the change is not valid: {reason}")]
     Invalid { reason: String },
     /// swarmkit's text.

@@ -21,7 +21,8 @@ impl State {
     }
 }
 
-/// The range has a /22 for each index from 0, and the size of 32 more for the addresses of the mesh and of WireGuard.
+/// Returns the highest node index that fits into the infrastructure range. The range has a /22 for each index from 0,
+/// and reserves 32 more /22 blocks for the addresses of the mesh and of WireGuard.
 fn highest_index(infra: Option<IpNet>) -> u16 {
     let prefix = infra.map_or(DEFAULT_PREFIX, |range| range.prefix_len()).clamp(8, 16);
     (1 << (22 - prefix)) - 33

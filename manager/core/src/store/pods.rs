@@ -65,7 +65,8 @@ impl State {
             let pod = self.pod_restart(before.handle(), row).unwrap_or(first);
             is_same_pod.then(|| PodRestart { count: pod.count.saturating_add(started(row)), ..pod })
         };
-        // A task that was moved inherits the restarts that count for its policy. The record shows that its pod has none.
+        // A task that was moved inherits the restarts that count for its policy, but begins a new pod. The record shows
+        // that this pod has no restarts.
         Some(continued().unwrap_or(PodRestart { first: new.id, created_at: now, count: 0 }))
     }
 
@@ -84,7 +85,8 @@ impl State {
         self.services.lookup(service).is_some_and(|service| service.spec.mode.is_job())
     }
 
-    /// Restarts before a task that was created before `Feature::PodRestarts` took effect, as far as their tasks still exist.
+    /// Counts a pod's restarts from the earlier tasks that still exist. It serves tasks that were created before
+    /// `Feature::PodRestarts` took effect.
     fn restarts_in_history(&self, handle: u32, row: &TaskRow) -> Option<u32> {
         let is_restart = |handle: u32| self.extras.get(&handle).is_some_and(|extra| !extra.restarts.is_empty());
         let service = row.service.filter(|service| is_restart(handle) && !self.is_job(*service))?;

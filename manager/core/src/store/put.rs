@@ -265,7 +265,7 @@ impl State {
         Ok(())
     }
 
-    /// When the present run of a job had its last completion; `None` while it lacks one.
+    /// Returns the time of the last completion of the job's present run, or `None` while completions are missing.
     fn success_of_run(&self, job: &Service) -> Option<Timestamp> {
         let ServiceMode::ReplicatedJob { total_completions, .. } = job.spec.mode else { return None };
         let rows = self.rows_of_service(self.services.reference(job.id)?).map(|(_, row)| row);
@@ -275,8 +275,8 @@ impl State {
         (ends.len() as u64 >= total_completions).then(|| ends.into_iter().max().map(Timestamp))?
     }
 
-    /// Checks that secrets and configs still exist. Not checked are a service that is being removed, and one that
-    /// returns to its previous spec: its tasks then report a missing file.
+    /// Checks that secrets and configs still exist. The check skips a service that is being removed, and a service that
+    /// is rolled back to its previous spec, whose tasks then report a missing file.
     fn check_files(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
         let specs = old.into_iter().flat_map(|old| [Some(&old.spec), old.previous.as_ref().map(|p| &p.spec)]);
         let known: Vec<&ContainerSpec> = specs.flatten().flat_map(|spec| &spec.task.containers).collect();
@@ -384,7 +384,7 @@ impl State {
         let old = self.networks.get(network.id).cloned();
         let mut of_others = self.derived.claims.clone();
         old.iter().for_each(|old| of_others.remove(old));
-        // The others are read only to name the one that is in the way.
+        // The other networks are read only to name the one that conflicts.
         let others = of_others.conflict(&network).then(|| self.networks.values());
         for other in others.into_iter().flatten().filter(|other| other.id != network.id) {
             let name = || other.spec.annotations.name.clone();
@@ -453,7 +453,8 @@ impl State {
         Ok(())
     }
 
-    /// Keeps one manager. This is checked here so that of two concurrent demotions only one can succeed.
+    /// Refuses to demote the last manager. This is checked here so that only one of two concurrent demotions can
+    /// succeed.
     fn check_demotion(&self, old: Option<&Node>, new: &Node) -> Result<(), Refusal> {
         let is_demoted = new.spec.role == NodeRole::Worker && old.is_some_and(|old| old.spec.role == NodeRole::Manager);
         let has_another = || self.nodes.values().any(|n| n.id != new.id && n.spec.role == NodeRole::Manager);

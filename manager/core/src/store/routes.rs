@@ -1,4 +1,5 @@
-//! The index of routes, and what they exclude: a second owner, and other users of the gateway's ports.
+//! The index of routes, and the checks against a second owner of a route and against other users of the gateway's
+//! ports.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ impl State {
         self.documents().named_with_prefix(Kind::Routes.resource())
     }
 
-    /// They start no gateway: without one, nothing is open.
+    /// The documents of closed paths. They do not start the gateway, because no path is open without it.
     pub fn closed_routes(&self) -> impl Iterator<Item = &Arc<Document>> {
         self.documents().named_with_prefix(Kind::ClosedRoute.resource())
     }
@@ -64,7 +65,7 @@ impl State {
         rivals.filter_map(|((.., handle), _)| Some(&**self.services.at(*handle)?)).collect()
     }
 
-    /// Once for each route.
+    /// The hosts of all routes. A host appears once for each of its routes.
     pub fn routed_hosts(&self) -> impl Iterator<Item = &str> {
         self.derived.routes.keys().map(|(host, ..)| host.as_str())
     }
@@ -90,19 +91,20 @@ impl State {
         routes.iter().try_for_each(|route| self.check_owner(route, service))?;
         let is_first = !routes.is_empty() && !self.has_routes();
         let others = self.services.values().filter(|other| is_first && other.id != service.id).map(|other| &**other);
-        // What was stored before this version stays as it is.
+        // Only new routes and ports are checked, so that a service that is already stored stays valid.
         let has_news = !routes.is_empty() || old.is_none_or(|old| old.spec.endpoint != service.spec.endpoint);
         let is_own = |handle: u32| self.services.at(handle).is_some_and(|own| own.id == service.id);
         let will_run = service.spec.has_routes() || self.derived.routes.keys().any(|(.., handle)| !is_own(*handle));
         if has_news && will_run { check_ports(&self.gateway(), others.chain([service])) } else { Ok(()) }
     }
 
-    /// For new settings of the gateway.
+    /// Refuses new settings of the gateway if a service publishes one of their ports.
     pub(super) fn check_gateway(&self, settings: &GatewaySettings) -> Result<(), Refusal> {
         check_ports(settings, self.services.values().filter(|_| self.has_routes()).map(|service| &**service))
     }
 
-    /// Only clusters of `Feature::RouteFilters` have these settings.
+    /// Refuses to remove the secret that the gateway uses for DNS-01. Only clusters with `Feature::RouteFilters` have
+    /// that setting.
     pub(super) fn check_dns_secret_unused(&self, name: &str) -> Result<(), Refusal> {
         if self.gateway().dns.as_ref().is_none_or(|dns| dns.secret != name) {
             return Ok(());
@@ -124,7 +126,8 @@ impl State {
     }
 }
 
-/// A published port would take the gateway's connections, since addresses are translated first.
+/// Refuses services that publish a port of the gateway. A published port would take the gateway's connections, because
+/// addresses are translated first.
 fn check_ports<'a>(settings: &GatewaySettings, services: impl Iterator<Item = &'a Service>) -> Result<(), Refusal> {
     for service in services.filter(|service| !service.pending_delete) {
         let on_host = host_ports(&service.spec).filter_map(|port| Some((port.protocol, port.published?)));

@@ -1,4 +1,4 @@
-//! A task in the store: a small `Copy` row, and a rare part that most tasks do not have.
+//! A task in the store: a small `Copy` row, and a *rare part* ([`TaskExtra`]) that most tasks do not have.
 
 use std::net::Ipv4Addr;
 use std::num::NonZeroU32;
@@ -118,7 +118,8 @@ impl TaskRow {
 /// The part that most tasks do not have.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct TaskExtra {
-    /// With desired state ready: when it becomes running, in milliseconds since the epoch; 0 for another condition.
+    /// If the desired state is ready: when it becomes running, in milliseconds since the epoch. 0 if the task waits for
+    /// another condition.
     pub start_ms: u64,
     /// When a failed task had started to run, by its node's clock, in milliseconds since the epoch; 0 if it never ran.
     pub started_ms: u64,
@@ -126,9 +127,10 @@ pub struct TaskExtra {
     pub restarts: Vec<u64>,
     /// The message of its state, if it is not the usual text.
     pub message: String,
-    /// The sentence of its reason. Decisions read [`super::State::reason`].
+    /// The text of the task's reason. Decisions read [`super::State::reason`] instead.
     pub error: String,
-    /// Not in the serialised form, which is that of 0.3.0: a snapshot has them beside it.
+    /// The codes are not serialised with this struct, which keeps the format of 0.3.0. A snapshot stores them
+    /// separately.
     #[serde(skip)]
     pub codes: Codes,
     /// Addresses on further networks, of both families.

@@ -84,7 +84,7 @@ enum Record {
         node: u128,
         until_ms: u64,
     },
-    /// When the last certificate expires that was issued before the cluster's certificate expiry changed.
+    /// The latest expiry of the certificates that were issued before the cluster's certificate lifetime changed.
     CertificatesUntil {
         ms: u64,
     },
@@ -145,7 +145,8 @@ pub fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
     write_table(&state.services, &mut put)?;
     write_table(&state.secrets, &mut put)?;
     write_table(&state.configs, &mut put)?;
-    // Managers that cannot read documents or volumes have none, and must be able to read the snapshot.
+    // Write these tables only if they were ever used, so that managers that do not know documents or volumes can read
+    // the snapshot.
     if state.documents.handles() > 0 {
         write_table(&state.documents, &mut put)?;
     }
@@ -355,7 +356,7 @@ impl State {
     /// Writes the state as a snapshot.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// The errors of `out`.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         write(self, out)
     }

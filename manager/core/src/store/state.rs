@@ -68,9 +68,9 @@ pub struct State {
     pub(super) node_index: u16,
     /// Removed nodes, and until when they are remembered, in milliseconds.
     pub(super) removed: OrdMap<u128, u64>,
-    /// The same by time.
+    /// The entries of `removed`, ordered by time.
     pub(super) removed_until: OrdSet<(u64, u128)>,
-    /// When the last certificate expires that was issued before the cluster's certificate expiry changed.
+    /// The latest expiry of the certificates that were issued before the cluster's certificate lifetime changed.
     pub(super) certificates_until: Timestamp,
     pub(super) requests: OrdMap<u128, Arc<AnsweredRequest>>,
     pub(super) request_times: OrdSet<(u64, u128)>,
@@ -91,7 +91,7 @@ impl State {
         self.index
     }
 
-    /// The cluster's time: that of the latest entry, or of [`Self::at`]. It never goes back.
+    /// The cluster's time: the time of the latest entry, or the time given to [`Self::at`]. It never goes back.
     pub fn now(&self) -> Timestamp {
         self.now
     }
@@ -207,7 +207,7 @@ impl State {
         self.managers().map(|node| node.description.cluster_version).min().unwrap_or_default()
     }
 
-    /// Whether all managers do.
+    /// Whether all managers support the feature.
     pub fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.cluster_version())
     }
@@ -312,7 +312,7 @@ impl State {
         std::iter::successors(all.get_min().copied(), next).filter_map(|key| self.spec_of_key(key))
     }
 
-    /// The same, the newest tasks first.
+    /// Like [`Self::unplaced_specs`], but with the newest tasks first.
     pub fn newest_unplaced_specs(&self) -> impl Iterator<Item = (ServiceRef, u64)> + '_ {
         let all = &self.derived.unplaced_by_age;
         let next = |&(index, service, version, _): &_| all.range(..(index, service, version, 0)).next_back().copied();
@@ -369,13 +369,13 @@ impl State {
     pub fn tasks_revision(&self, id: ServiceId) -> Option<TasksRevision> {
         let service = self.services.reference(id)?;
         let (handle, count) = (service.handle(), self.count(service));
-        // The explanation of a spec is a part of its tasks, but changes without them.
+        // The explanation of a spec is shown in its tasks, but can change without changing their versions.
         let is_explained = self.blocked.range((handle, 0)..=(handle, u64::MAX)).next().is_some();
         let service = self.services.lookup(service)?.meta.version;
         (!is_explained).then_some(TasksRevision { service, tasks: count.tasks, versions: count.versions })
     }
 
-    /// The service that has a port of the routing mesh.
+    /// The services that have a port of the routing mesh on an address that overlaps `address`.
     pub fn ingress_port_holders(
         &self,
         protocol: Protocol,

@@ -1,7 +1,7 @@
 //! A task's status in the store: the changes that record it, and how it is read.
 //!
-//! Sentences are always stored. Codes are stored beside them once all managers can read them (`Feature::StatusCodes`), and a
-//! status without codes is decoded from its sentences.
+//! The texts of a status are always stored. Codes are stored beside them once all managers can read codes
+//! (`Feature::StatusCodes`). A status without codes is decoded from its texts.
 
 use std::hash::{Hash, Hasher};
 
@@ -111,7 +111,7 @@ impl State {
         })
     }
 
-    /// The same for one task.
+    /// Like [`Self::explain_spec`], for one task.
     pub fn explain_task(&self, handle: u32, row: &TaskRow, reason: Option<&Reason>) -> Option<Change> {
         let explanation = self.explanation_of(reason);
         let is_same = |extra: &TaskExtra| extra.error == explanation.text && extra.codes.reason == explanation.code;
@@ -137,7 +137,7 @@ impl State {
         spec.is_some_and(|spec| PodStatus::is_ready(self.pod_status(handle).as_ref(), &spec.task))
     }
 
-    /// The container of a live task that restarts in place, once it has been started.
+    /// The status of the container of a live task that restarts in place, once the container has been started.
     pub fn in_place(&self, handle: u32) -> Option<PodStatus> {
         let row = self.row_at(handle).filter(|row| !row.is_dead())?;
         self.spec_of(row)?.task.restarts_in_place.then(|| self.pod_status(handle))?
@@ -145,7 +145,7 @@ impl State {
 
     pub(super) fn status(&self, handle: u32, row: &TaskRow) -> TaskStatus {
         let (extra, pod) = (self.extra(handle), self.pod_status(handle));
-        // The sentence of a pod's status is made again from the status.
+        // The message of a pod is generated again from the pod's status.
         let message = extra.map(|extra| extra.message.as_str()).filter(|_| pod.is_none() || row.state.is_terminal());
         let reason = self.reason(handle).or_else(|| {
             let service = row.service.filter(|_| row.state < TaskState::Assigned && row.is_live())?;

@@ -1,5 +1,5 @@
-//! Tables of whole objects (services, nodes, networks, …). Each has at most some ten thousand objects, so they are maps
-//! of `Arc`s.
+//! Tables of whole objects (services, nodes, networks, …). Each table has at most about ten thousand objects, so it is
+//! a map of `Arc`s.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -97,7 +97,8 @@ impl<T> Clone for Slot<T> {
     }
 }
 
-/// Each change makes a new value, so comparing two versions of a table needs to read none.
+/// Compares by pointer. Each change creates a new value, so two versions of a table can be compared without reading
+/// their objects.
 impl<T> PartialEq for Slot<T> {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.value, &other.value)
@@ -133,7 +134,7 @@ impl<T> Default for Table<T> {
     }
 }
 
-/// The objects of a table that meet a condition. It follows the table by its differences.
+/// The objects of a table that meet a condition. Each update checks only the objects that have changed.
 #[derive(Debug)]
 pub struct Matching<T> {
     seen: Table<T>,
@@ -159,7 +160,7 @@ impl<T: Object> Matching<T> {
         self.seen = table.clone();
     }
 
-    /// By handle.
+    /// The matching objects, in the order of their handles.
     pub fn values(&self) -> impl Iterator<Item = &Arc<T>> {
         self.handles.iter().filter_map(|handle| self.seen.at(*handle))
     }
@@ -225,8 +226,8 @@ impl<T: Object> Table<T> {
         self.slots.iter().map(|(_, slot)| &slot.value)
     }
 
-    /// The handles whose objects were created, changed or deleted since an earlier version of this table. The time
-    /// depends on their number, because the versions share the rest.
+    /// The handles whose objects were created, changed or deleted since an earlier version of this table. The cost
+    /// depends only on the number of changes, because the versions share everything else.
     pub fn changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = u32> + 'a {
         earlier.slots.diff(&self.slots).map(|item| match item {
             DiffItem::Add(handle, _) | DiffItem::Remove(handle, _) | DiffItem::Update { new: (handle, _), .. } => {

@@ -35,7 +35,8 @@ pub struct Touched {
     pub tasks: Vec<TouchedTask>,
     /// An object may appear several times.
     pub objects: Vec<TouchedObject>,
-    /// Who changed objects, for those that a client changed. The last one counts.
+    /// The author of each change that a client has made to an object. If an object has several entries, the last one
+    /// counts.
     pub authors: Vec<(Kind, u128, String)>,
 }
 
@@ -78,7 +79,7 @@ impl Touched {
 /// What has changed since a reader's last view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changes {
-    /// Exactly this, oldest first.
+    /// Exactly these changes, oldest first.
     Some(Vec<Arc<Touched>>),
     /// The reader is too far behind: everything may have changed.
     All,

@@ -45,7 +45,7 @@ pub enum ChoiceError {
     Awaited { volume: String, service: String },
 }
 
-/// Makes the copy on `node` the current one. The slots that used the others follow it.
+/// Makes the copy on `node` the current one. The slots that used the other copies follow it.
 ///
 /// # Errors
 /// [`ChoiceError`].
@@ -91,7 +91,7 @@ pub fn choose(
     // The backups of an empty volume must not expire those of the lost data.
     chosen.backups.iter_mut().filter(|_| *empty).for_each(|history| history.lineage.clear());
     if state.supports(Feature::Moves) {
-        // This opens a copy that was sealed for a move of which the managers know nothing.
+        // A new epoch opens a copy that was sealed for a move of which the managers know nothing.
         chosen.epoch = Epochs::of(state).next();
         chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
     }
@@ -131,7 +131,7 @@ fn given_up<'a>(
     }
 }
 
-/// Data that a task still changes cannot have been copied whole.
+/// Refuses while a task uses the volume, because data that is still changing cannot have been copied completely.
 fn check_unused(state: &State, record: &ClusterVolume) -> Result<(), ChoiceError> {
     let is_ready = state.nodes().get(record.owner).is_some_and(|node| node.state == NodeState::Ready);
     let node = state.nodes().reference(record.owner).filter(|_| is_ready);
@@ -173,8 +173,8 @@ pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
     Ok(lost.iter().map(|record| Change::delete(&**record)).collect())
 }
 
-/// Records for the volumes of a node that is being removed, where services need them and no task has run on any copy.
-/// Without the node's report nothing else would say that they exist.
+/// Creates records for the volumes of a node that is being removed, if services need them and no task has run on any
+/// copy. Once the node's report is gone, nothing else would show that these volumes exist.
 pub fn before_removal(state: &State, node: &Node, rng: &mut dyn RngCore) -> Vec<Change> {
     if !state.supports(Feature::Volumes) {
         return Vec::new();
@@ -191,8 +191,8 @@ pub fn before_removal(state: &State, node: &Node, rng: &mut dyn RngCore) -> Vec<
     unrecorded.map(|name| Change::create(&new_record(VolumeId::random(rng), name, node))).collect()
 }
 
-/// Those of `names` that a prune on `node` must keep: volumes of services, whether or not these have tasks; claims,
-/// which exist without a service; folders of stacks; and volumes with a schedule or a standby.
+/// Returns the volumes among `names` that a prune on `node` must keep: volumes of services, even of services without
+/// tasks; claims, which exist without a service; folders of stacks; and volumes with a schedule or a standby.
 pub fn needed(state: &State, node: &Node, mut names: Vec<String>) -> Vec<String> {
     let (mounted, folders) = (mounted(state, node), super::stack_storage::folders(state));
     let has_user = |record: &Arc<ClusterVolume>| {

@@ -1,4 +1,4 @@
-//! Epochs name the attempts on a volume, and order them.
+//! Epochs identify and order the operations on a volume, such as moves, failovers and backups.
 
 use skep_proto::model::ClusterVolume;
 

@@ -17,7 +17,8 @@ use crate::placement::targets::Targets;
 use crate::placement::{budget, location, mounts};
 use crate::store::{Change, Group, ServiceRef, State, TaskRow};
 
-/// The volumes of a task, the tasks of those volumes, and so on, on one node. A protected stack joins all its own.
+/// The volumes on one node that belong together: the volumes of a task, the other volumes of the tasks that use them,
+/// and so on. All volumes of a protected stack on that node are in one group.
 pub(super) struct VolumeGroup<'a> {
     pub state: &'a State,
     /// At least one.
@@ -32,7 +33,7 @@ impl Nearness {
         self.0.iter().any(|avoided| avoided.siblings.contains_key(&node))
     }
 
-    /// The lowest is best.
+    /// Ranks a node as the target of the group. The lowest rank is best.
     pub fn rank(&self, node: &Node) -> (bool, u32) {
         (self.has_sibling(node.id), self.0.iter().map(|avoided| avoided.weight(&labels(node))).sum())
     }
@@ -45,7 +46,7 @@ struct User<'a> {
     slot: u32,
 }
 
-/// By the present specs of the services.
+/// Returns the recorded users of a volume that still need it according to the present specs of their services.
 fn users<'a>(state: &'a State, record: &'a ClusterVolume) -> impl Iterator<Item = User<'a>> {
     let known = record.users.iter().filter_map(|user| {
         let service = state.services().named(&user.service).filter(|service| !service.pending_delete)?;
@@ -62,7 +63,8 @@ impl User<'_> {
 
     fn is_unwanted_on(&self, state: &State, node: &Node) -> bool {
         let is_refused = match node.spec.availability {
-            // As after a failover. Data that has filled its own node would only fill the next one.
+            // Data that has arrived on a full node, as after a failover, moves on. Data that has filled its own node
+            // stays, because it would only fill the next node.
             Availability::Active => {
                 node.is_full() && self.waits_for_node(state) && self.comes_from_elsewhere(state, node)
             }
@@ -75,8 +77,8 @@ impl User<'_> {
             || self.destination(state, node.id).is_some()
     }
 
-    /// The node to which its volumes on `owner` must go before it can run: that of its host paths, or that of its other
-    /// volumes.
+    /// Returns the node to which the slot's volumes on `owner` must move before its task can run: the node with its
+    /// host paths, or with its other volumes.
     fn destination(&self, state: &State, owner: NodeId) -> Option<NodeId> {
         let storage = mounts::storage(self.service)?;
         let home = storage.home.filter(|home| *home != owner)?;
@@ -84,7 +86,7 @@ impl User<'_> {
         (!storage.allows(owner) || self.volumes().any(is_elsewhere)).then_some(home)
     }
 
-    /// Whether the last task of the slot that had a node had another one.
+    /// Whether the slot's last assigned task was on a node other than `node`.
     fn comes_from_elsewhere(&self, state: &State, node: &Node) -> bool {
         let service = state.services().reference(self.service.id);
         let rows = service.into_iter().flat_map(|service| state.rows_in_slot(service, self.slot));
@@ -156,7 +158,8 @@ impl<'a> VolumeGroup<'a> {
                 .any(|row| row.service.is_some_and(|of| budget::kept(self.state, of).contains_key(&row.id)))
     }
 
-    /// The tasks that need room on the target: those that exist, and at least one of each service.
+    /// Returns the service of each task that needs room on the target: every live task, and at least one task for each
+    /// service.
     pub fn tasks(&self) -> Vec<ServiceRef> {
         let mut slots: BTreeMap<ServiceRef, BTreeSet<u32>> = BTreeMap::new();
         for User { service, slot } in self.users() {
@@ -167,8 +170,8 @@ impl<'a> VolumeGroup<'a> {
         slots.into_iter().flat_map(|(service, slots)| std::iter::repeat_n(service, slots.len().max(1))).collect()
     }
 
-    /// The service of each task that wants to run and cannot without one of the volumes. A task of a global service
-    /// does not follow them, and neither does a plain container.
+    /// Returns the service of each task that should run, and that needs one of the volumes. Tasks of global services
+    /// and plain containers are left out, because they do not follow their volumes.
     pub fn dependent_tasks(&self) -> Vec<ServiceRef> {
         let state = self.state;
         let is_member = |name: String| self.records.iter().any(|record| record.name() == name);
@@ -231,7 +234,7 @@ impl<'a> VolumeGroup<'a> {
         }
     }
 
-    /// The best of these nodes for the volumes and their tasks.
+    /// Chooses the best of `nodes` for the volumes and their tasks.
     pub fn choose_target(
         &self,
         targets: &mut Targets<'_>,
@@ -251,13 +254,13 @@ impl<'a> VolumeGroup<'a> {
         }
         let tasks = self.tasks();
         let best = able.values().find_map(|nodes| targets.best(nodes, &tasks).ok());
-        // The explanation counts all nodes.
+        // If no node fits, ask again with all nodes together, so that the explanation counts all of them.
         best.map_or_else(|| targets.best(&Vec::from_iter(able.into_values().flatten()), &tasks), Ok)
             .map_err(MoveError::Unfit)
     }
 
-    /// A drain usually ends, and nothing would move a member back. So one that is alone on its node waits for that node
-    /// rather than join a sibling.
+    /// Refuses to move a member that is alone on its node to a node with a sibling, if it can wait for its own node. A
+    /// drain is usually temporary, and nothing would move the member back.
     pub fn check_distance(&self, targets: &mut Targets<'_>, to: NodeId) -> Result<(), MoveError> {
         let (owner, nearness) = (self.state.nodes().get(self.owner()), self.nearness(targets));
         let may_return = owner.is_some_and(|node| {
@@ -280,7 +283,7 @@ impl<'a> VolumeGroup<'a> {
             node.description.has_volume(record.name())
                 || self.state.volumes_named(record.name()).iter().any(|other| is_concerned(other))
         };
-        // A move waits until the node has cleaned up after an earlier one of the same copy.
+        // A leftover of the same copy is no obstacle: the move waits until the node has cleaned it up.
         match self.records.iter().filter(|record| !has_leftover(record)).find(is_taken) {
             Some(taken) => {
                 Err(MoveError::Taken { volume: taken.name().to_owned(), node: node.description.hostname.clone() })
@@ -289,7 +292,7 @@ impl<'a> VolumeGroup<'a> {
         }
     }
 
-    /// A node has one volume of a name.
+    /// Refuses a target that owns another copy of one of the volumes, because a node has only one volume of each name.
     pub fn check_not_owned(&self, target: &Node) -> Result<(), MoveError> {
         match self.records.iter().find_map(|record| self.state.volume_on(record.name(), target.id)) {
             Some(own) => Err(MoveError::Owned { volume: own.name().to_owned(), node: own.owner_name.clone() }),
@@ -302,7 +305,7 @@ impl<'a> VolumeGroup<'a> {
             record.epoch = epoch;
             let group = self.records[0].id;
             record.moving = Some(VolumeMove { group, to, phase: MovePhase::Waiting, since: now, requested });
-            // The attempts before count until one succeeds, or an operator steps in.
+            // Earlier failed attempts keep counting until a move succeeds, or until an operator requests one.
             record.failure.take_if(|failure| requested || failure.attempts == 0);
         })
     }
@@ -318,10 +321,10 @@ impl<'a> VolumeGroup<'a> {
     }
 }
 
-/// What the new owner of a volume has.
+/// Which data the new owner of a volume has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Data {
-    /// That of the former owner, or a recent copy of it. The copies of standbys are still earlier moments of it.
+    /// The former owner's data, or a recent copy of it. The standbys' copies remain earlier states of this data.
     Continued,
     Replaced,
 }

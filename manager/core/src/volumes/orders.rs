@@ -11,7 +11,7 @@ use super::protection;
 use crate::placement::eviction::is_stopping;
 use crate::store::State;
 
-/// Only what the node's release can read.
+/// Returns a node's orders, limited to what the node's version of skep can read.
 pub fn of_node(state: &State, node: NodeId) -> VolumeOrders {
     let supports = |feature| state.nodes().get(node).is_some_and(|node| node.supports(feature));
     let mut orders = VolumeOrders::default();
@@ -31,11 +31,13 @@ pub fn is_sent(record: &ClusterVolume) -> bool {
     record.epoch > 0 || record.backups.is_some() || record.backup_run.is_some()
 }
 
-/// By name. A node is sent nothing about a volume that has never been moved, chosen or copied.
+/// Returns the node's role for each volume, sorted by name. A node is sent nothing about a volume that has never been
+/// moved, chosen or copied.
 fn roles(state: &State, node: NodeId) -> Vec<AssignedVolume> {
     let mut all: BTreeMap<&str, AssignedVolume> = BTreeMap::new();
     for record in state.volumes().values().filter(|record| record.epoch > 0 && record.folder.is_none()) {
-        // Where replicas have a record each, owning a copy comes before cleaning up after another.
+        // If each replica has its own record, a node may have two roles for one name. Owning a copy takes precedence
+        // over cleaning up another copy.
         let new = of_record(state, record, node);
         let first = new.filter(|new| all.get(record.name()).is_none_or(|known| new.role < known.role));
         all.extend(first.map(|new| (record.name(), new)));

@@ -11,9 +11,9 @@ use crate::placement::mounts::{self, TaskVolume};
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Change, Kind, Reference, ServiceRef, State, TaskRow, Touched};
 
-/// Slots in one record at most. Further ones find the copy as those of another service do.
+/// The maximum number of slots in one record. Further slots find the copy as the slots of another service do.
 const MAX_USERS: usize = 1024;
-/// Records that one plan changes, so that they fit into an entry.
+/// The maximum number of records that one plan changes, so that the plan fits into a log entry.
 const ROUND: usize = 32;
 
 /// The planner. Its key is a service.
@@ -72,12 +72,12 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
     Plan { groups: Vec::from_iter(is_due.then(|| changes.into())), recheck_at: None }
 }
 
-/// The newest task of each slot that runs, or has just ended by itself. An older one may have had a volume that an
-/// operator has removed since.
+/// Returns, for each slot, the newest task that runs or has just exited by itself. An older task may have had a volume
+/// that an operator has removed since.
 fn last_to_run(state: &State, service: ServiceRef, now: Timestamp) -> Vec<&TaskRow> {
     let has_run = |handle: u32, row: &TaskRow| match row.state {
         TaskState::Running => true,
-        // It runs on without ever being healthy.
+        // A task that is restarted in place may run without ever becoming healthy.
         TaskState::Starting => state.in_place(handle).is_some(),
         TaskState::Complete | TaskState::Failed => now.since(Timestamp(row.updated_ms)) < REPORTED_WITHIN,
         _ => false,
@@ -140,7 +140,7 @@ impl Changed<'_> {
         }
         let mut others = self.state.volumes_named(&volume.name);
         others.retain(|other| other.owner != node.id && (volume.is_pinned || other.users.contains(&user)));
-        // Only an operator moves the record of a task that is bound to it.
+        // If the task is bound to its volume, only an operator's choice moves the record to another copy.
         let is_given_up = others.iter().all(|other| volume.is_given_up(self.state, service, other));
         if volume.binds(service) && !is_given_up && stored.is_none() {
             return;
@@ -159,7 +159,8 @@ impl Changed<'_> {
         }
     }
 
-    /// A slot that waits for a node is a user of the volumes that exist once. They move if it cannot run where they are.
+    /// Records each slot that waits for a node as a user of its volumes that have a single copy. These volumes then
+    /// move if the task cannot run on their node.
     fn add_waiting(&mut self, service: &Service, reference: ServiceRef) {
         let state = self.state;
         let rows = state.rows_of_service(reference).map(|(_, row)| row);

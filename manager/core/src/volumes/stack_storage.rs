@@ -1,4 +1,4 @@
-//! What the managers themselves need of a stack's record of its storage.
+//! The uses that the managers themselves make of a stack's record of its storage.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,8 +14,9 @@ use skep_proto::model::stack::{self, Stack};
 
 use crate::store::{Change, State, TaskRow};
 
-/// Records what no apply has: the storage of a stack from an earlier release, and later changes by Docker's clients.
-/// It covers all services of the stack, so that of several removals only the first one writes.
+/// Before a service is removed, records the storage that no apply has recorded: the storage of a stack from an earlier
+/// version of skep, and later changes by Docker's clients. The change covers all services of the stack, so only the
+/// first of several removals writes one.
 pub fn before_removal(state: &State, service: &Service, rng: &mut dyn RngCore) -> Option<Change> {
     let name = service.spec.annotations.labels.get(STACK_LABEL)?;
     if service.spec.storage.is_none() || name.contains('/') || !state.supports(Feature::Stacks) {
@@ -50,7 +51,8 @@ pub fn folders(state: &State) -> BTreeSet<String> {
     entries.filter_map(|entry| if let StorageKind::Folder(volume) = entry.kind { Some(volume) } else { None }).collect()
 }
 
-/// The project directory on its node from which a task binds folders. If it was moved, the node must not create it.
+/// Returns the project directory on the task's node from which the task binds folders. If the directory was moved, the
+/// node must not create it again.
 pub fn project_directory(state: &State, row: &TaskRow) -> Option<String> {
     let spec = &state.spec_of(row)?.service.spec;
     spec.mounts().find_map(|mount| mount.host_path())?;

@@ -57,7 +57,7 @@ pub struct World {
     stacks: stacks::Survey,
     /// The protector's copy of [`Self::lease_wait`].
     shared_lease_wait: Arc<Mutex<Duration>>,
-    /// Its plans are compared with those of a new leader.
+    /// An allocator that keeps its backlog. Its plans are compared with the plans of a new leader's allocator.
     allocator: Allocator,
     follower: Option<Follower>,
 }
@@ -123,7 +123,7 @@ impl World {
         Self { paused, stack_planners, agents_run: self.agents_run, ..Self::of(self.view(), self.now) }
     }
 
-    /// Adds a manager of this release, which takes no tasks.
+    /// Adds a manager with the current version of skep, which takes no tasks.
     #[must_use]
     pub fn with_manager(mut self) -> Self {
         self.add_node("manager", |node| {
@@ -134,7 +134,7 @@ impl World {
         self
     }
 
-    /// Gives all workers this release.
+    /// Upgrades all workers to the current version of skep.
     #[must_use]
     pub fn upgraded(mut self) -> Self {
         for node in self.view().nodes().values().filter(|node| node.manager.is_none()) {
@@ -353,7 +353,7 @@ impl World {
         groups
     }
 
-    /// Reports that a task has ended by itself.
+    /// Reports that a task has terminated by itself.
     pub fn end(&mut self, task: &Task, state: TaskState, error: &str) {
         let reference = self.view().reference(task.id).unwrap();
         let report = Change::Report {

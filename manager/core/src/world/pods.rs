@@ -30,7 +30,7 @@ pub fn details(spec: &mut ServiceSpec) -> &mut PodDetails {
 }
 
 impl World {
-    /// A node that takes pods. An empty `zone` is none.
+    /// Adds a node that takes pods. If `zone` is empty, the node has no zone.
     pub fn add_zoned_node(&mut self, name: &str, zone: &str) -> NodeId {
         self.add_node(name, |node| {
             node.description.cluster_version = CLUSTER_VERSION;
@@ -54,7 +54,7 @@ impl World {
         })
     }
 
-    /// The same for a StatefulSet whose members start together.
+    /// Like [`Self::add_workload`], for a StatefulSet whose members start together.
     pub fn add_members(&mut self, path: &str, replicas: u64, change: impl FnOnce(&mut ServiceSpec)) -> ServiceId {
         let id = self.add_workload(path, replicas, |spec| {
             spec.order = Some(Order { members: Some(Members::Parallel), ..Order::default() });

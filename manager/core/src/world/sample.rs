@@ -1,5 +1,5 @@
-//! A cluster that a test describes object by object, for what is computed from a state. No planner runs, so it can be
-//! any moment of a [`World`](super::World).
+//! A cluster that a test describes object by object, to test what is computed from a state. No planner runs, so a
+//! sample can represent any moment of a [`World`](super::World).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -138,7 +138,7 @@ impl ServiceBuilder<'_> {
         self
     }
 
-    /// A task without a node where `node` is empty.
+    /// Adds a task. If `node` is empty, the task has no node.
     pub fn task(self, slot: u32, node: &str, state: TaskState) -> Self {
         self.add(slot, node, state, 0, |_| {})
     }

@@ -103,7 +103,7 @@ impl Executor for Turn<'_> {
         self.planner.report(&self.world.cluster_state(), self.stack, &failures, self.now())
     }
 
-    /// In reverse, so that nothing comes to rely on their order.
+    /// Executes the actions in reverse, so that no code comes to rely on their order.
     async fn execute(&mut self, actions: Vec<Action>, _: Resolve) -> Vec<Result<(), Failure>> {
         let execute = |action: Action| {
             let concerns = Some(action.concerns.clone());

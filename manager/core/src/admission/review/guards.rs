@@ -62,7 +62,7 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
     review.warnings.extend(as_authenticator(spec, (old, new), state));
 }
 
-/// What the change does to the routes that ask this service who may enter.
+/// Returns a warning if the change affects routes whose forward-auth asks this service.
 fn as_authenticator(spec: &ServiceSpec, (old, new): (&[Route], &[Route]), state: &State) -> Option<String> {
     let name = &spec.annotations.name;
     state.routes().find_map(|(guarded, of)| {
@@ -82,7 +82,8 @@ fn as_authenticator(spec: &ServiceSpec, (old, new): (&[Route], &[Route]), state:
     })
 }
 
-/// A route that asks for a password or a session is closed until then.
+/// Whether the route answers over plain HTTP until it has a certificate. A route that asks for a password or a session
+/// stays closed until then.
 fn is_plain_at_first(route: &Route, state: &State) -> bool {
     let has_certificate =
         || renewal::record(state, &route.host).ok().flatten().is_some_and(|record| !record.pem.0.is_empty());
@@ -93,12 +94,13 @@ fn unanswered(route: &Route, state: &State) -> Option<String> {
     Some(format!("the route {} would answer 503: {}", route.address(), lacks_authenticator(state, route)?))
 }
 
-/// The first way around a guard of each kind: another route, a published port, a network. The last is a way
-/// that this service has around the guard of another one.
+/// Describes the first way to bypass a guard for each of four kinds. The first three bypass a guard of this service: by
+/// another route, a published port, or a network. The fourth lets this service bypass the guard of another service.
 fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 4] {
     let routes = Vec::from_iter(spec.routing().names.iter().zip(spec.routes()));
     let guarded = || routes.iter().filter(|(_, route)| route.has_guard());
-    // The entries of a list in `x-route` have numbers, and plainly their own options.
+    // Skip numbered routes: they are the entries of a list in `x-route`, where it is obvious that each has its own
+    // options.
     let open = routes
         .iter()
         .find(|(name, route)| !route.has_guard() && route.redirect_to.is_empty() && name.parse::<u32>().is_err());

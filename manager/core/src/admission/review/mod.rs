@@ -1,4 +1,5 @@
-//! What an admitted change does that its author may not want. Like a refusal, it is only about what the change adds.
+//! Finds the effects of an admitted change that its author may not want. Like a refusal, a review concerns only what
+//! the change adds.
 
 mod guards;
 
@@ -36,7 +37,8 @@ const DATABASES: [(u16, &str); 14] = [
     (27017, "MongoDB"),
 ];
 
-/// `state` contains the change. `None` stands for a service that does not exist.
+/// Reviews the change of a service from `before` to `after`. `state` already contains the change. `None` stands for a
+/// service that does not exist.
 pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: &State) -> Review {
     let mut review = Review::default();
     if let Some(spec) = after {
@@ -103,7 +105,8 @@ fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
     all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
 }
 
-/// A container keeps the identity with which it was created.
+/// Warns if `expose` or `container_name` changes without new containers. A container keeps the identity with which it
+/// was created.
 fn stale_identity(before: &ServiceSpec, after: &ServiceSpec) -> Option<String> {
     let differs = |label: &&str| before.annotations.labels.get(*label) != after.annotations.labels.get(*label);
     let is_stale = after.task.restarts_in_place && before.task.containers == after.task.containers;

@@ -1,4 +1,4 @@
-//! What the spec of a service must satisfy, whatever other services and the nodes have.
+//! The checks of a service's spec that do not depend on other services or on nodes.
 
 pub mod files;
 mod pods;
@@ -17,9 +17,9 @@ use skep_wire::convert::encode;
 use super::names;
 use crate::cron;
 
-/// Replicas of one service at most, so that a mistyped number does not fill the store.
+/// The maximum number of replicas of one service, so that a mistyped number does not fill the store.
 const MAX_REPLICAS: u64 = 100_000;
-/// Bytes of a service's spec at most. Its record holds two of them, and may have 2 MiB.
+/// The maximum size of a service's spec in bytes. The service's record holds two specs, and is limited to 2 MiB.
 const MAX_SPEC_BYTES: usize = 1000 * 1024;
 
 pub fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
@@ -51,7 +51,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     for expression in &spec.task.placement.constraints {
         constraint::parse(expression).map_err(|error| ControlError::InvalidArgument(error.to_string()))?;
     }
-    // Other preferences have no effect, as in swarmkit.
+    // Spread preferences are not checked: an unknown one has no effect, as in swarmkit.
     Ok(())
 }
 
@@ -83,7 +83,7 @@ fn check_labels(spec: &ServiceSpec) -> Result<(), ControlError> {
             format!("a schedule is for jobs: the label {SCHEDULE_LABEL} needs the mode replicated-job or global-job");
         return Err(ControlError::InvalidArgument(message));
     }
-    // An earlier run does not fill free slots, because what completed there may already be forgotten.
+    // An earlier run does not fill empty slots, because the tasks that completed in them may have been deleted already.
     if let (Some((scheduled, _)), ServiceMode::ReplicatedJob { max_concurrent, total_completions }) =
         (&scheduled, spec.mode)
         && scheduled.concurrency == Concurrency::Allow

@@ -7,9 +7,9 @@ use skep_proto::model::pod::{Action, PodContainer, PortRedirect, Probe, Role};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{ContainerSpec, TaskSpec};
 
-/// Containers in one task at most.
+/// The maximum number of containers in one task.
 const MAX_CONTAINERS: usize = 32;
-/// Redirected ports of one service at most.
+/// The maximum number of redirected ports of one service.
 const MAX_REDIRECTS: usize = 256;
 /// Longest name of a container: a label of a host name (RFC 1123).
 const MAX_NAME: usize = 63;

@@ -1,5 +1,5 @@
-//! Rollouts that move whole slots, as a Docker update does: those of StatefulSets and DaemonSets, and of Deployments
-//! without a surge or with a volume for one writer.
+//! Rollouts that update whole slots, as a Docker update does. They apply to StatefulSets and DaemonSets, and to
+//! Deployments without a surge or with a volume for one writer.
 
 use skep_proto::model::kube::order::{Order, Pace};
 use skep_proto::model::service::UpdateOrder;
@@ -12,7 +12,7 @@ use crate::orchestrator::{Input, MustMove, desire, must_move};
 use crate::reconcile::{Env, Plan};
 use crate::store::Group;
 
-/// `replaced` further slots have no task that may stay.
+/// Plans the next step of a rollout. `replaced` counts the slots outside `slots`, whose tasks are being replaced.
 pub fn plan(
     input: &Input<'_>,
     pace: Pace,
@@ -61,7 +61,7 @@ pub fn plan(
             Some(_) | None => count.saturating_sub(down),
         };
     } else if is_global && surge > 0 {
-        // The limit is on the nodes with two pods.
+        // For a DaemonSet, the surge limits the number of nodes with two pods.
         outdated.sort_by_cached_key(|slot| (serves(slot), is_up(slot)));
         let doubled = others.iter().filter(|slot| !slot.occupant.older.is_empty()).count();
         count = outdated.iter().filter(|slot| !serves(slot)).count() + width.saturating_sub(doubled);
@@ -70,14 +70,15 @@ pub fn plan(
             outdated.sort_by_cached_key(|slot| slot.newest().map(|row| row.spec_version));
         }
         outdated.sort_by_cached_key(|slot| is_up(slot));
-        // The members above an unready one are missing because of it, and Kubernetes replaces all unready daemons.
+        // Replace unready pods even beyond the limit. An unready member keeps the members above it from starting, and
+        // Kubernetes replaces all unready pods of a DaemonSet.
         if is_global || (order.members.is_some() && !others.iter().any(|slot| is_behind(slot))) {
             count = count.max(if is_global { down } else { down.min(1) });
         }
     }
     for slot in outdated.into_iter().take(count) {
         let wanted = if surge > 0 && serves(slot) { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
-        // The broken pod of an earlier release makes room for this one.
+        // Stop the broken pod of an earlier release, to make room for the new pod.
         if is_global
             && wanted == UpdateOrder::StartFirst
             && !is_up(slot)
@@ -90,8 +91,8 @@ pub fn plan(
     }
 }
 
-/// Stops the tasks whose successors may take over, but at most `spare` that would be missed: another pod may have failed
-/// while a successor pulled its image. Returns false if it gives a successor up instead.
+/// Stops the tasks whose successors may take over. At most `spare` of these stops may leave a slot unavailable, because
+/// another pod may have failed while a successor pulled its image. Returns `false` if it stops a successor instead.
 fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, plan: &mut Plan) -> bool {
     let stop = |(handle, row)| desire(handle, row, TaskState::Shutdown).map(Group::of);
     for slot in slots.iter().filter(|slot| !slot.occupant.older.is_empty()) {
@@ -99,7 +100,7 @@ fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, pl
         let earlier = || slot.slot.tasks().filter(|(_, row)| row.is_running() && row.spec_version != next.spec_version);
         let (stops, is_outdated) = (update::handover(input, slot), slot.is_outdated(input.service));
         let cost = usize::from(!stops.is_empty() && serves(input, slot) && !is_up(input, slot));
-        // The API shows a member's successor in its place, so that must not wait.
+        // The API shows a member's successor in place of the member, so the successor must not be left waiting.
         if Order::of(&input.service.spec).members.is_some()
             && next.desired == TaskState::Ready
             && (cost > spare || is_outdated)
@@ -108,7 +109,7 @@ fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, pl
             plan.groups.extend(stop((slot.occupant.newest, next)));
             return false;
         }
-        // An unready daemon is not kept beside its successor.
+        // An unready pod of a DaemonSet is not kept beside its successor.
         if slot.number == 0
             && stops.is_empty()
             && next.desired == TaskState::Running
@@ -124,7 +125,8 @@ fn hand_over(input: &Input<'_>, slots: &[OccupiedSlot<'_>], mut spare: usize, pl
     true
 }
 
-/// Whether the slot's newest task is available. A daemon on a lost node is not waited for.
+/// Whether the slot's newest task is available. A DaemonSet's pod on a lost node counts as available, so that the
+/// rollout does not wait for it.
 fn is_up(input: &Input<'_>, slot: &OccupiedSlot<'_>) -> bool {
     let is_lost = |row| must_move(input.state, row) == Some(MustMove::Lost);
     is_available(input, slot.occupant.newest) || (slot.number == 0 && slot.newest().is_some_and(is_lost))

@@ -1,9 +1,10 @@
-//! Rollouts of Kubernetes' workloads: each step goes by the available pods, and only a deadline reports a failure.
+//! Rollouts of Kubernetes' workloads. The number of available pods sets the pace, and only a missed deadline is
+//! reported as a failure.
 //!
 //! | file | decides |
 //! |---|---|
 //! | [`surge`] | the steps of a Deployment whose new pods start beside the old ones |
-//! | [`in_turn`] | those of all other workloads |
+//! | [`in_turn`] | the steps of all other workloads |
 //! | [`progress`] | the status of the update |
 
 pub mod in_turn;
@@ -30,7 +31,7 @@ pub fn surges(input: &Input<'_>) -> bool {
         && !rows().any(|row| (row.is_wanted() || !row.is_dead()) && input.conflicts(row))
 }
 
-/// Whether a task is ready; one of the spec in force must have been so for `minReadySeconds`.
+/// Whether a task is ready. A task of the spec in force must have been ready for `minReadySeconds`.
 pub fn is_available(input: &Input<'_>, handle: u32) -> bool {
     let Input { state, service, .. } = *input;
     state.row_at(handle).is_some_and(|row| {

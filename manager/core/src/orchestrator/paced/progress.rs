@@ -1,4 +1,5 @@
-//! The status of a rollout. One that has passed its deadline shows as paused, but still takes the steps that it can.
+//! The status of a rollout. A rollout that has passed its deadline shows as paused, but still takes the steps that it
+//! can.
 
 use skep_proto::model::Timestamp;
 use skep_proto::model::kube::order::{Order, PAUSED, Pace};
@@ -55,7 +56,7 @@ fn next_status(
             return Some(set(running, "in progress", now));
         }
         Some(Completed | RollbackCompleted) => return None,
-        // The deadline also holds for the first pods.
+        // The deadline also applies to the first pods of a workload.
         None if pace.deadline.is_none() => return None,
         Some(Paused | RollbackPaused) if !pace.waits_out_failures => return None,
         None | Some(Updating | RollbackStarted | Paused | RollbackPaused) => {}

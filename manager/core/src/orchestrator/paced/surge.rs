@@ -1,5 +1,5 @@
 //! A Deployment's rollout with `maxSurge`. The tasks of one spec in a slot are a pod, which is restarted and moved like
-//! a slot of its own. The steps only add and remove pods, by the numbers of Kubernetes' controller.
+//! a slot of its own. The steps only add and remove pods, in the same numbers as Kubernetes' controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub fn plan<'a>(
     env: &mut Env<'_>,
     plan: &mut Plan,
 ) {
-    // The number of slots is right first.
+    // Changes to the number of slots come first.
     let (Some(pace), true) = (Pace::of(input.service), plan.groups.is_empty()) else { return };
     let slots = Vec::from_iter(slots);
     let pods = Vec::from_iter(slots.iter().flat_map(|slot| pods_of(input, slot)));
@@ -44,7 +44,7 @@ pub fn plan<'a>(
     }
     let mut tended = Tended { surges: true, ..Tended::default() };
     for Pod { slot, version, tasks, .. } in pods {
-        // Its standby has its own spec too.
+        // A standby for this pod keeps the pod's spec too.
         let input = &Input { stalled_at: Some(version), ..*input };
         let hold = start_or_hold(input, &mut Holds::new(input, kept), (slot, &tasks), env, plan);
         let verdict = tasks.judge_keeping(input.state, env.now, kept);
@@ -74,10 +74,10 @@ fn step(input: &Input<'_>, pace: Pace, pods: &[Pod<'_>], replicas: usize, env: &
     if room > 0 && new.len() < replicas {
         return old.iter().filter(|pod| moved.insert(pod.slot)).take(room).map(|pod| Group::of(create(pod))).collect();
     }
-    // Old pods count also while they are unavailable: they may recover, unlike those of a broken template.
+    // Old pods count even while they are unavailable: they may recover, unlike the pods of a broken template.
     let counted = old.len() + new.iter().filter(|pod| pod.is_available).count();
     let mut spare = counted.saturating_sub(pace.min_available(replicas as u64) as usize);
-    // Where only rounding forbids it, one pod makes room for a successor that needs its node.
+    // If `maxUnavailable` is zero only through rounding, one pod may make room for a successor that needs its node.
     let may_yield = !matches!(pace.unavailable, Amount::Pods(0) | Amount::Percent(0));
     if spare == 0 && may_yield && pods.iter().filter(|pod| pod.is_available).count() >= replicas {
         let successors = BTreeMap::from_iter(new.iter().filter_map(|pod| Some((pod.slot, pod.tasks.newest_live()?.1))));

@@ -1,4 +1,5 @@
-//! Gives a task its addresses and its node, unless they were taken after the decision.
+//! Gives a task its addresses and its node, unless another task has taken the addresses or the room since the planner
+//! decided.
 
 use std::net::IpAddr;
 
@@ -54,7 +55,8 @@ impl State {
         // The attachment of a plain container needs no scheduling and no start.
         row.state = if self.attached(task.handle()).is_some() { TaskState::Running } else { TaskState::Pending };
         (row.version, row.updated_ms, row.status_ms) = (context.index, context.at.0, context.at.0);
-        // Before the row is written, which did not name the network until now.
+        // Store the IPv6 address first, because `write` reads it to update the indexes. It does not count for the old
+        // row, which names no network.
         if let Some(address) = address6 {
             self.put_address6(task.handle(), address);
         }

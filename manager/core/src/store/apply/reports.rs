@@ -78,7 +78,7 @@ impl State {
         self.write(context, task.handle(), Some(row), extra);
     }
 
-    /// Records a new reason of a task that stays in its state.
+    /// Records a new reason for a task whose state does not change.
     fn update_error(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, observed: &Observed<'_>) {
         let mut extra = self.extra_of(task.handle());
         let is_known = observed.error == extra.error && observed.codes.reason == extra.codes.reason;
@@ -90,7 +90,7 @@ impl State {
         self.write(context, task.handle(), Some(row), Extra::Set(extra));
     }
 
-    /// Records the containers of a pod whose task stays in its state.
+    /// Records the status of a pod's containers, for a task whose state does not change.
     fn update_pod_status(
         &mut self,
         context: &mut Context<'_>,
@@ -100,7 +100,7 @@ impl State {
     ) {
         let mut extra = self.extra_of(task.handle());
         let is_known = observed.message == extra.message && observed.codes.pod == extra.codes.pod;
-        // An entry without codes must have the effect that it has on a manager of 0.3.0.
+        // An entry without codes must have the same effect as on a manager of version 0.3.0.
         let is_of_pod = || !observed.codes.pod.is_empty() || legacy::pod_status(observed.message).is_some();
         if !self.supports(Feature::PodDetails) || is_known || !is_of_pod() {
             return;
@@ -111,7 +111,8 @@ impl State {
         }
         (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());
         if self.spec_of(&row).is_some_and(|spec| spec.task.restarts_in_place) {
-            // Its reason ends when it is ready again, and an update watches it from then on.
+            // A task that restarts in place loses its reason when it is ready again, and an update monitors it from
+            // that time.
             (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
             row.updated_ms = context.at.0;
         }

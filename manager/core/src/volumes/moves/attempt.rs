@@ -27,7 +27,7 @@ pub(super) enum Step {
     Copy,
     Stop,
     Commit,
-    /// Until both nodes are ready again.
+    /// Waits until both nodes are ready again.
     Wait,
     /// The volumes no longer have to leave.
     Withdraw,
@@ -35,7 +35,7 @@ pub(super) enum Step {
 }
 
 impl<'a> Attempt<'a> {
-    /// The oldest first.
+    /// Returns all moves in progress, the oldest first.
     pub fn all(state: &'a State) -> Vec<Self> {
         let mut all: BTreeMap<(u64, VolumeId), Self> = BTreeMap::new();
         for record in state.volumes().values() {
@@ -50,7 +50,7 @@ impl<'a> Attempt<'a> {
         [self.group.owner(), self.moving.to]
     }
 
-    /// The next step; or else the time limit, if there is one.
+    /// Returns the next step. If no step is due, the error holds the time limit, if there is one.
     pub fn judge(&self, now: Timestamp) -> Result<Step, Option<Timestamp>> {
         let state = self.group.state;
         let VolumeMove { phase, since, requested, .. } = *self.moving;
@@ -74,7 +74,7 @@ impl<'a> Attempt<'a> {
             let report = self.reports(node).flatten().find(|report| report.stage == TransferStage::Failed)?;
             Some(format!("node {}: {}", node.description.hostname, clip(&report.error)))
         });
-        // A target may still complete its copy after the source is lost, and then it has the only one.
+        // A target may still complete its copy after the source is lost, and then it has the only copy.
         let may_complete = phase == MovePhase::Stopping && failure.is_none();
         let lost = [target].into_iter().chain((!may_complete).then_some(source)).find(|node| is_lost(node));
         let within = |limit: Duration, reason: String| match since.after(limit) {
@@ -108,7 +108,8 @@ impl<'a> Attempt<'a> {
         self.group.records.iter().map(move |record| node.description.transfer(record.name(), self.epoch))
     }
 
-    /// A task that the source has not started yet must be stopped too: it would find no volume afterwards.
+    /// Whether the move can be committed. Even a task that the source has not started yet must be stopped first,
+    /// because it would find no volume afterwards.
     fn is_complete(&self, target: &'a Node) -> bool {
         self.moving.phase == MovePhase::Stopping
             && self.reports(target).all(|report| report.is_some_and(|report| report.stage == TransferStage::Received))
@@ -116,7 +117,8 @@ impl<'a> Attempt<'a> {
             && self.group.live_tasks().next().is_none()
     }
 
-    /// Services and nodes may have changed while the data was copied.
+    /// Checks the move again before the tasks stop, because services and nodes may have changed while the data was
+    /// copied.
     fn stop_if_fit(&self, now: Timestamp) -> Step {
         let VolumeGroup { state, records } = &self.group;
         let needed = VolumeGroup::of(state, records[0]).records;
@@ -128,7 +130,7 @@ impl<'a> Attempt<'a> {
         fits.map_or_else(Step::Fail, |_| Step::Stop)
     }
 
-    /// The changes of a step. `epoch` is a new one.
+    /// Returns the changes of a step. `epoch` must be a new epoch.
     pub fn take(&self, step: &Step, epoch: u64, now: Timestamp) -> Group {
         let VolumeMove { to, phase, requested, .. } = *self.moving;
         let enter = |phase| Some(VolumeMove { phase, since: now, ..self.moving.clone() });
@@ -136,7 +138,7 @@ impl<'a> Attempt<'a> {
         let source = self.group.state.nodes().get(self.group.owner());
         let is_gone = |name: &str| source.is_none_or(|node| is_lost(node) || node.description.lacks_volume(name));
         let abort = |record: &mut ClusterVolume, keep: bool, next: Option<VolumeMove>| {
-            // A target may have a replica of an attempt before, also while this one waits.
+            // The target may have a copy from an earlier attempt, even while this attempt is waiting.
             if !record.leftovers.iter().any(|left| left.node == to) {
                 let keep = keep || is_gone(record.name());
                 record.leftovers.push(Leftover { node: to, epoch: self.epoch, keep, has_diverged: false });

@@ -34,11 +34,13 @@ use crate::pods;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Change, Group, Kind, State, Touched};
 
-/// Moves that a node sends or receives at a time. More would only make each of them, and its downtime, longer.
+/// The maximum number of moves that a node sends or receives at a time. More would only make each move, and its
+/// downtime, longer.
 const PARALLEL: usize = 2;
-/// The pause after a failed move that nobody asked for. It triples each time.
+/// The pause after an automatic move has failed. It triples with each failure.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
-/// Attempts of such a move. Each may interrupt the service, so after these an operator has to look.
+/// The maximum number of attempts of an automatic move. Each attempt may interrupt the service, so after the last one
+/// an operator has to step in.
 const ATTEMPTS: u32 = 5;
 /// How long the failure of a requested move is shown.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
@@ -46,7 +48,8 @@ const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
 /// The planner. It has one key, because moves compete for their targets.
 #[derive(Debug, Default)]
 pub struct Moves {
-    /// A move waits for tasks to stop, a volume is on a paused node, or a budget may keep one on a drained node.
+    /// Whether changes of tasks wake the planner. They do while a move waits for tasks to stop, a volume is on a paused
+    /// node, or a budget may keep a volume on a drained node.
     watches_tasks: bool,
 }
 
@@ -89,7 +92,8 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
     for attempt in &attempts {
         round.advance(attempt);
     }
-    // Each record of a group would give another reason for its failure, and so undo what the one before has recorded.
+    // Plan each group only once. Each of its records would give a different reason for the failure, and overwrite the
+    // reason of the record before it.
     let (mut seen, mut followed) = (BTreeSet::new(), BTreeSet::new());
     for record in state.volumes().values() {
         if let Some(tidied) = tidy(state, record, now, &mut round.plan) {
@@ -102,7 +106,7 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
             let before = round.plan.groups.len();
             round.follow(&group, &attempts);
             followed.extend(group.records.iter().map(|record| record.id));
-            // Another copy of these names waits for the next round, which sees this one's target.
+            // Another copy with one of these names waits for the next round, which sees the target of this move.
             seen.extend(group.records.iter().map(|record| record.name()).filter(|_| round.plan.groups.len() > before));
         }
     }
@@ -193,7 +197,8 @@ impl<'a> Round<'a> {
     }
 }
 
-/// The record without what is over; `None` if nothing is.
+/// Returns the record without the leftovers, failure and interruption that no longer apply, or `None` if nothing
+/// changes.
 fn tidy(state: &State, record: &ClusterVolume, now: Timestamp, plan: &mut Plan) -> Option<ClusterVolume> {
     if record.leftovers.is_empty() && record.failure.is_none() && !record.interrupted {
         return None;

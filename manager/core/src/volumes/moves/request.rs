@@ -1,4 +1,4 @@
-//! An operator's request to move a volume, or to cancel that.
+//! An operator's request to move a volume, or to cancel a move.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ pub enum MoveError {
     Follows { volume: String, node: String },
 }
 
-/// What a request comes to.
+/// The result of an accepted request.
 #[derive(Debug)]
 pub struct Accepted {
     pub route: MoveRoute,
@@ -70,7 +70,7 @@ pub struct Accepted {
     pub changes: Option<Group>,
 }
 
-/// Begins to move a volume, and those that its tasks use too.
+/// Begins to move a volume, together with the other volumes that its tasks use.
 ///
 /// # Errors
 /// [`MoveError`].
@@ -101,7 +101,7 @@ pub fn begin(
     Ok(Accepted { route, changes: Some(group.begin(to.id, true, Epochs::of(state).next(), state.now())) })
 }
 
-/// Ends the move of a volume. Its tasks continue, or start again, on its node.
+/// Cancels the move of a volume. Its tasks continue, or start again, on its node.
 ///
 /// # Errors
 /// [`MoveError::AtRest`], [`MoveError::SeveralCopies`], [`MoveError::Follows`].
@@ -133,7 +133,8 @@ pub fn find(state: &State, name: &str, on: Option<&Node>, rng: &mut dyn RngCore)
     Ok(with_all_users(state, &*select(copies, name, on)?))
 }
 
-/// A task that ends as soon as it starts is not recorded, but has to follow the volume too.
+/// Adds the users that the record lacks. A task that exits as soon as it starts is not recorded, but has to follow the
+/// volume too.
 fn with_all_users(state: &State, record: &ClusterVolume) -> ClusterVolume {
     let mut record = record.clone();
     for (_, row) in state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node)) {

@@ -1,7 +1,8 @@
-//! Managers that were restored from a backup adopt the moves, failovers and restores that it lacks.
+//! Lets managers that were restored from a backup adopt the moves, failovers and restores that happened after the
+//! backup.
 //!
-//! A node opens a seal only under an order of a later epoch. So one that reports a seal which is not older than the
-//! record's epoch has taken the volume over in a history that these managers do not know.
+//! A node opens a seal only when it gets an order with a later epoch. So if a node reports a seal that is not older
+//! than the record's epoch, the node has taken the volume over in a history that these managers do not know.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ pub(super) fn adopt(round: &mut Round<'_>) {
         }
     }
     for (name, (taken, node)) in latest {
-        // Where replicas have a copy each, a report does not say which one it was.
+        // If each replica has its own copy, the report does not say which copy the node has taken over.
         let records = state.volumes_named(name);
         let [only] = &records[..] else { continue };
         let Some(record) = state.volumes().get(only.id).filter(|record| is_outdated(state, record, taken, node)) else {
@@ -40,8 +41,9 @@ pub(super) fn adopt(round: &mut Round<'_>) {
     }
 }
 
-/// A later record is an operator's choice. If a later task has run on the owner, both copies have new data, and only
-/// an operator can choose.
+/// Whether the record lacks the takeover by `node` at the epoch `taken`. A record that was created after the takeover
+/// is an operator's choice, and stays. If a later task has run on the owner, both copies have new data, and only an
+/// operator can choose.
 fn is_outdated(state: &State, record: &ClusterVolume, taken: u64, node: NodeId) -> bool {
     let has_continued = || {
         let rows = state.nodes().reference(record.owner).into_iter().flat_map(|owner| state.rows_on_node(owner));

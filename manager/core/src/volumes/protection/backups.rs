@@ -20,11 +20,11 @@ use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 use crate::volumes::moves::request::MoveError;
 
-/// Tries for one scheduled time. The pause before each is longer by [`RETRY`].
+/// The number of attempts for one scheduled backup. The pause before each retry grows by [`RETRY`].
 const ATTEMPTS: u32 = 3;
 const RETRY: Duration = Duration::from_secs(300);
 
-/// `None` without a schedule.
+/// Parses a backup schedule. Returns `None` if the schedule is empty.
 ///
 /// # Errors
 /// A text that says what is invalid.
@@ -34,20 +34,20 @@ pub fn calendar(schedule: &str, time_zone: &str) -> Result<Option<Calendar>, Str
     (!schedule.is_empty()).then(|| Calendar::of(&whole)).transpose()
 }
 
-/// When the next scheduled backup is due. Times that were missed have one run together.
+/// Returns when the next scheduled backup is due. Several missed times lead to a single run.
 pub fn next_run(history: &BackupHistory, calendar: &Calendar) -> Option<Timestamp> {
     let failed = history.failure.as_ref().filter(|failure| !failure.requested && failure.attempts % ATTEMPTS != 0);
     let retry = failed.map(|failure| failure.at.after(RETRY * (failure.attempts % ATTEMPTS)));
     retry.into_iter().chain(calendar.first_after(history.decided_at)).min()
 }
 
-/// The name of the target for a volume's backups; empty for the only one.
+/// Returns the name of the target for a volume's backups. An empty name stands for the cluster's only target.
 pub fn target_of(state: &State, record: &ClusterVolume) -> String {
     let used = record.backups.as_ref().and_then(BackupHistory::usual_target);
     targets::usual(state, &record.protection().target, used).to_owned()
 }
 
-/// Remembers the target of a backup or a restore. One that is by hand does not redirect a schedule.
+/// Remembers the target of a backup or a restore. A manual backup or restore does not change the target of a schedule.
 pub(super) fn remember_target(state: &State, record: &mut ClusterVolume, used: &str) {
     if state.supports(Feature::Lineages) {
         let scheduled = targets::find(state, &target_of(state, record)).ok();
@@ -83,7 +83,8 @@ pub fn request(
     }))
 }
 
-/// A run, and its volumes: those that are used together with this one and have the same schedule.
+/// Prepares a run, and returns it with its volumes. A backup includes the volumes that are used together with `record`
+/// and have the same schedule and target.
 fn prepare<'a>(
     state: &'a State,
     record: &'a ClusterVolume,
@@ -115,7 +116,7 @@ fn add_siblings<'a>(state: &'a State, records: &mut Vec<&'a ClusterVolume>, run:
             &targets::find(state, &target_of(state, record)).ok()?.name,
         ))
     };
-    // A retry is about one volume, whose failure must not keep the others from being saved.
+    // A retry covers only the failed volume, whose failure must not keep the other volumes from being saved.
     let has_failed = |record: &ClusterVolume| record.backups.as_ref().is_some_and(|history| history.failure.is_some());
     let own = plan(records[0]);
     if own.is_none()
@@ -150,7 +151,8 @@ pub(super) fn check_member(state: &State, member: &ClusterVolume) -> Result<(), 
     state.nodes().lookup(owner).map_or(Ok(()), |node| check_node(node))
 }
 
-/// The labels were checked when the services were stored.
+/// Returns the backup hooks of the services. Errors are ignored, because the labels were checked when the services were
+/// stored.
 pub(super) fn hooks<'a>(services: impl Iterator<Item = &'a Service>) -> Vec<Hooks> {
     services
         .filter_map(|service| Hooks::read(&service.spec.annotations.name, &service.spec.annotations.labels).ok()?)
@@ -170,12 +172,12 @@ pub(super) fn begin(state: &State, record: &mut ClusterVolume, run: &BackupRun) 
     record.backup_run = Some(run.clone());
 }
 
-/// Whether its stack backs it up.
+/// Whether the volume is backed up as a part of its stack.
 pub(super) fn is_part(record: &ClusterVolume) -> bool {
     record.inherited.is_some() || record.folder.is_some()
 }
 
-/// The records of a run, by name.
+/// Returns the records of a run, sorted by name.
 pub(super) fn members<'a>(state: &'a State, run: &BackupRun) -> Vec<&'a ClusterVolume> {
     let all = state.volumes().values().map(|record| &**record);
     let mut members: Vec<_> = all.filter(|record| record.backup_run.as_ref() == Some(run)).collect();
@@ -192,7 +194,7 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     let calendar = calendar(&protection.schedule, &protection.time_zone).ok().flatten();
     if calendar.is_some() == (history.scheduled_since.0 == 0) {
         let scheduled_since = if calendar.is_some() { now } else { Timestamp(0) };
-        // Without a schedule, no later run would end it.
+        // Without a schedule, no later run would clear the failure.
         let failure = history.failure.filter(|_| calendar.is_some());
         let history = Some(BackupHistory { scheduled_since, decided_at: now, failure, ..history });
         return round.change(vec![record], |record| record.backups.clone_from(&history));
@@ -259,7 +261,7 @@ fn await_reports<'a>(round: &mut Round<'a>, run: &BackupRun) -> Option<()> {
     round.change(records, |record| end(record, report(record), &obstacle, now))
 }
 
-/// Without a report, the run has failed because of `obstacle`.
+/// Records the result of a run. Without a report, the run has failed because of `obstacle`.
 fn end(record: &mut ClusterVolume, report: Option<&TransferReport>, obstacle: &str, now: Timestamp) {
     let Some(run) = record.backup_run.take() else { return };
     let error = match report {

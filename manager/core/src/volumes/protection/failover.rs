@@ -20,9 +20,11 @@ use crate::store::{Group, ServiceRef, State};
 use crate::volumes::epochs::Epochs;
 use crate::volumes::group::{VolumeGroup, is_lost};
 
-/// How long a usable copy waits for the reports of other standbys, beyond their grants.
+/// How long a failover that has a usable copy waits for the reports of other standbys, after their lease grants have
+/// expired.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
-/// How long a failover waits for a node that has shut down in order. It has writes that its standby lacks.
+/// How long a failover waits for a node that was shut down in an orderly way. That node has writes that its standby
+/// lacks.
 const REBOOT: Duration = Duration::from_secs(300);
 /// An owner that is lost again this soon after its return would probably keep failing.
 const FLAPPING: Duration = Duration::from_secs(120);
@@ -57,7 +59,8 @@ pub(super) fn may_run(state: &State, record: &ClusterVolume) -> bool {
     state.nodes().get(record.owner).is_none_or(|node| node.state != NodeState::Ready)
 }
 
-/// A move whose last pass may still complete comes first: it loses nothing.
+/// Whether a failover of these records can begin. A move whose last pass may still complete takes precedence, because
+/// it loses nothing.
 pub(super) fn can_begin(records: &[&ClusterVolume]) -> bool {
     records.iter().all(|record| {
         record.recovery.is_none()
@@ -83,7 +86,8 @@ pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
                 NodeState::Down | NodeState::Disconnected => {
                     !owner.is_shutting_down() || round.has_reached(owner.meta.updated_at.after(REBOOT))
                 }
-                // It has lost the data, unless its disk is sound and its list of volumes is older than the record.
+                // The owner has lost the data, unless its disk is sound and its list of volumes is merely older than
+                // the record.
                 NodeState::Ready => owner.is_full() || round.has_reached(record.meta.updated_at.after(REPORTED_WITHIN)),
             }
         });
@@ -109,7 +113,8 @@ pub(super) fn judge(round: &mut Round<'_>, records: &[&ClusterVolume], recovery:
     if recovery.requested {
         return Some(Step::Fail(format!("node {} is back, with its data", first.owner_name)));
     }
-    // Such an owner gets no lease meanwhile, so the failover must not wait for a standby that is away.
+    // A flapping owner gets no lease during the failover, so the failover must not keep waiting for a standby that is
+    // unreachable.
     let is_flapping = first.returned_at.is_some_and(|at| recovery.since.since(at) < FLAPPING);
     if !is_flapping || round.has_reached(recovery.since.after(2 * LEASE_WAIT + REPORT_WAIT)) {
         return Some(Step::Withdraw);
@@ -137,7 +142,7 @@ pub(super) fn has_better_standby(
     })
 }
 
-/// The standby that takes over, once all grants have run out.
+/// Chooses the standby that takes over, once all lease grants have expired.
 fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery) -> Option<Step> {
     let (state, first) = (round.state, records[0]);
     let tasks = VolumeGroup { state, records: records.to_vec() }.dependent_tasks();
@@ -159,7 +164,8 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
             }
         };
         match verdict {
-            // An operator gets the newest copy, and can move it.
+            // A requested failover takes the newest copy even if the tasks do not fit on its node, because the operator
+            // can move the volume.
             Ok(age) => usable.push((!(recovery.requested || can_run(round, node.id, &tasks)), age, node.id)),
             Err(why) => refusals.push(format!("on node {}: {why}", node.description.hostname)),
         }
@@ -180,7 +186,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
         round.plan.recheck(round.now.after(wait + Duration::from_millis(1)));
         return None;
     }
-    // The age was measured after the failover began, and the owner's lease has ended before the wait for it.
+    // The copy's age was measured after the failover began, and the owner's lease expired before the wait for it ended.
     let before = |at: Timestamp, time: Duration| Timestamp(at.0.saturating_sub(Timestamp(0).after(time).0));
     let lost = LostSpan {
         from: before(recovery.since, age),
@@ -189,7 +195,8 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
     Some(Step::Replace(newest, state.supports(Feature::StackProtection).then_some(lost)))
 }
 
-/// The order to restart the stacks of these volumes. The copy of one of several replicas is not the data of its stack.
+/// Returns the order to reboot the stacks of these volumes. A service that still runs on another node does not count,
+/// because the copy of one of several replicas is not the data of its stack.
 pub(super) fn reboot(round: &Round<'_>, records: &[&ClusterVolume], lost: LostSpan) -> Option<Reboot> {
     let state = round.state;
     let runs_elsewhere = |service: &Service| {
@@ -209,7 +216,7 @@ pub(super) fn reboot(round: &Round<'_>, records: &[&ClusterVolume], lost: LostSp
     })
 }
 
-/// The age of a copy that may take over, or why it may not.
+/// Returns the age of a standby's copy if it may take over, or else the reason why it may not.
 fn check_copy(
     round: &Round<'_>,
     records: &[&ClusterVolume],
@@ -239,10 +246,11 @@ fn check_copy(
     if let Some(volume) = missing.iter().find(has_data) {
         return Err(format!("its copy is from before the volume {volume} was added, which would start empty; {take}"));
     }
-    // An operator comes later than the planner, and a node writes nothing while it is off.
+    // The time for which the owner has been off is no loss, because it wrote nothing. An operator's request comes later
+    // than an automatic failover would.
     let off = owner.filter(|owner| (recovery.requested || owner.is_shutting_down()) && is_lost(owner));
     let loss = age.saturating_sub(off.map_or(Duration::ZERO, |owner| recovery.since.since(owner.meta.updated_at)));
-    // The owner writes only under a lease, from a leader or from this standby. Any other time costs nothing.
+    // The owner writes only under a lease, from a leader or from this standby. Time without a lease loses no writes.
     let max_loss = standbys::strictest(records).max_loss;
     let has_only_aged =
         first.is_leased && standby.is_current && contact.is_some_and(|contact| contact.granted_for <= max_loss);

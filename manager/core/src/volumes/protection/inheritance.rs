@@ -1,5 +1,5 @@
-//! Passes the policy of a stack on to its volumes, and brings them together on one node. The claims of kubectl stay where
-//! they are, because their pods may be members of one database that must run apart.
+//! Passes the policy of a stack on to its volumes, and gathers them on one node. Claims that kubectl has created stay
+//! where they are, because their pods may be members of one database that must run apart.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,8 @@ pub(super) fn depends_on(document: &Document) -> bool {
     matches!(Kind::of(document), Some(Kind::Stack | Kind::Policy))
 }
 
-/// Returns whether a record changes. A volume that no service uses stays with the stack that it had.
+/// Copies the policies of stacks into the records of their volumes, and returns whether a record changes. A volume that
+/// no service uses stays with its last stack.
 pub(super) fn pass_on(round: &mut Round<'_>) -> bool {
     let (state, before) = (round.state, round.changed.len());
     if !state.supports(Feature::StackProtection) {
@@ -47,7 +48,7 @@ pub(super) fn pass_on(round: &mut Round<'_>) -> bool {
         }
         let inherit = |name| match stacks.entry(name).or_insert_with(|| Protected::of(state, name)) {
             Ok(stack) => stack.as_ref()?.for_volume(state, name, record),
-            // It is a finding.
+            // An unreadable policy changes nothing here. It is reported as a finding.
             Err(_) => record.inherited.clone(),
         };
         let inherited = names.into_iter().find_map(inherit);
@@ -82,7 +83,7 @@ fn has_claims(state: &State, namespace: &str) -> bool {
     state.documents().named_with_prefix(&Kind::Claim.path(namespace, "")).next().is_some()
 }
 
-/// The storage of a namespace's claims, also of those that no pod mounts.
+/// Returns the storage of a namespace's claims, including claims that no pod mounts.
 fn claims(state: &State, namespace: &str) -> Vec<Storage> {
     let (documents, prefix) = (state.documents(), Kind::Claim.path(namespace, ""));
     documents.named_with_prefix(&prefix).filter_map(|record| claim(record, |id| documents.get(id).is_some())).collect()
@@ -93,12 +94,14 @@ impl Protected {
         let Some(policy) = policy(state, name)? else { return Ok(None) };
         let (mut labels, mounted) = (policy.for_volumes(), storage(services(state, name).map(|service| &service.spec)));
         let storage = [mounted, claims(state, name)].concat();
-        // A failover would take half of the stack back in time, while the other half waits for its node.
+        // If the stack has a path on a node, a failover would take half of its data back in time, while the other half
+        // waits for that node.
         let has_path = storage.iter().any(|one| {
             matches!(one.kind, StorageKind::NodePath { node: Some(_), .. }) && !policy.exclude.contains(&one.name)
         });
         let mut own = state.volumes().values().filter(|record| storage.iter().any(|one| one.is_in(record.name())));
-        // On two nodes, the lease would freeze the stack when its standby dies with the managers' majority.
+        // With two nodes, the loss of the standby would also end the managers' majority, and the lease would freeze the
+        // stack.
         let would_freeze = state.nodes().len() < 3;
         if ((has_path || would_freeze) && !policy.settings.contains_key(FAILOVER_LABEL))
             || own.any(|record| record.own_labels().get(FAILOVER_LABEL).is_some_and(|how| how == "manual"))
@@ -129,7 +132,7 @@ impl Protected {
         let has_standby =
             Protection::of(&self.labels.clone().into_iter().chain(record.own_labels()).collect()).standbys > 0;
         let is_gathered = has_standby && !is_of_replica && !is_claim;
-        // With fewer managers, the second copy would be on one that the leases depend on.
+        // With fewer than three managers, the spare copy would be on a manager that the leases depend on.
         let has_spare = is_gathered
             && !self.policy.settings.contains_key(STANDBY_LABEL)
             && !record.own_labels().contains_key(STANDBY_LABEL)
@@ -139,7 +142,8 @@ impl Protected {
     }
 }
 
-/// Moves the stack's volumes on one node to those on another.
+/// Gathers the volumes of a stack that are on several nodes, by beginning to move one node's volumes to another of
+/// these nodes.
 pub(super) fn gather<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let (state, stack) = (round.state, record.gathered_with()?);
     let all = Vec::from_iter(state.volumes().values().filter(|other| other.gathered_with() == Some(stack)));
@@ -150,7 +154,8 @@ pub(super) fn gather<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Op
         return None;
     }
     let mut groups = Vec::from_iter(firsts.into_values().map(|first| VolumeGroup::of(state, first)));
-    // Sizes are not known here. The volumes that have a standby stay, or else the most, or else the oldest.
+    // Sizes are not known here. So the group that has a standby stays, or else the group with the most volumes, or else
+    // the oldest.
     groups.sort_by_key(|group| {
         (group.records[0].standbys.is_empty(), Reverse(group.records.len()), group.records[0].meta.created_at)
     });

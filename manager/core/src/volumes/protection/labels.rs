@@ -1,4 +1,4 @@
-//! The labels for the protection of volumes: their checks, and how they get into the records.
+//! Checks the labels that protect volumes, and copies them into the records.
 
 use rand::RngCore;
 use skep_proto::labels::FAILOVER_LABEL;
@@ -27,15 +27,15 @@ pub fn check(spec: &ServiceSpec) -> Result<(), String> {
     volumes.try_for_each(|volume| read(&volume.labels).map(drop))
 }
 
-/// Also refuses a schedule whose day does not exist.
+/// Reads the protection from labels. Also refuses a schedule whose day does not exist.
 fn read(labels: &Labels) -> Result<Protection, String> {
     let protection = protection::check::read(labels)?;
     backups::calendar(&protection.schedule, &protection.time_zone)?;
     Ok(protection)
 }
 
-/// Copies the labels that the volume's services have now. Without a service it keeps the last ones, so that removing a
-/// stack and deploying it again costs no standby.
+/// Copies the labels that the volume's services have now into its record. A volume without a service keeps its last
+/// labels, so that it does not lose its standby when a stack is removed and deployed again.
 pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let services = round.state.services();
     let users = || record.users.iter().filter_map(|user| Some((services.named(&user.service)?, user.slot)));
@@ -51,7 +51,7 @@ pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolu
     })?
 }
 
-/// Sets labels of a volume, whatever its services say. An empty value removes a setting.
+/// Sets labels of a volume, which override the labels of its services. An empty value removes a setting.
 ///
 /// # Errors
 /// [`ProtectionError`].
@@ -81,7 +81,8 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) 
         )));
     }
     let protection = read(&labels).map_err(ProtectionError::Invalid)?;
-    // A lease would freeze its containers for nothing. The record of a new task's volume may come a moment later.
+    // Without a service, nothing could fail over, and a lease would only freeze the volume's containers. Tasks are
+    // checked too, because a new task is recorded as a user a moment later.
     let is_mounted = || {
         let mut rows = state.nodes().reference(record.owner).into_iter().flat_map(|node| state.rows_on_node(node));
         rows.any(|(_, row)| mounts::of_task(state, row).iter().any(|volume| volume.name == name))

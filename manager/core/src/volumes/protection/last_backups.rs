@@ -11,7 +11,7 @@ use skep_proto::model::{Cluster, ClusterVolume, Document};
 use super::retirement::all_points;
 use crate::store::{Change, Group, State};
 
-/// The repository and the id of each.
+/// Returns the repository and the id of each last backup in `target`.
 pub fn in_target(state: &State, target: &str) -> Vec<(String, String)> {
     let last = |repository: &str, history: &BackupHistory| {
         history.last.as_ref().filter(|last| last.target == target).map(|last| (repository.to_owned(), last.id.clone()))

@@ -1,5 +1,5 @@
-//! Hands volumes to a standby without a loss, when their node shuts down or its disk is full. [`LastRound`] has the
-//! phases.
+//! Hands volumes over to a standby without loss, when their node shuts down or its disk is full. [`LastRound`] lists
+//! the phases.
 
 use std::time::Duration;
 
@@ -19,9 +19,10 @@ use crate::placement::targets::Targets;
 use crate::store::State;
 use crate::volumes::group::{VolumeGroup, is_lost};
 
-/// Longer than a shutdown, so that each has one attempt.
+/// The pause after a failed handover. It is longer than a shutdown, so that each shutdown gets one attempt.
 const AFTER_FAILURE: Duration = Duration::from_secs(120);
-/// A node whose disk is full may be unable to stop its tasks, or to seal the volumes.
+/// The time limit for the owner to stop the tasks and seal the volumes. A node whose disk is full may be unable to do
+/// so.
 const SEALED_WITHIN: Duration = Duration::from_secs(120);
 
 /// Whether the volume cannot stay on its node. A full disk counts only where the user wants automatic failover.
@@ -29,7 +30,7 @@ pub(super) fn must_leave(state: &State, record: &ClusterVolume, owner: &Node) ->
     owner.is_shutting_down() || (owner.is_full() && record.is_leased && state.supports(Feature::SecondFaults))
 }
 
-/// Whether the owner should wait before it stops.
+/// Whether a handover is in progress or due, so that the owner should wait before it shuts down.
 pub fn is_pending(state: &State, record: &ClusterVolume) -> bool {
     record.recovery.as_ref().is_some_and(|recovery| recovery.last_round.is_some())
         || successor(state, record, state.now()).is_some()
@@ -37,7 +38,7 @@ pub fn is_pending(state: &State, record: &ClusterVolume) -> bool {
 
 pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let to = Some(successor(round.state, record, round.now)?);
-    // As a request, so that its failure stays for a while, and prevents no automatic failover.
+    // It is marked as requested, so that its failure is shown for a while, and does not prevent an automatic failover.
     let recovery = Recovery {
         to,
         is_last: true,
@@ -99,7 +100,7 @@ pub(super) fn judge(
     let Some(owner) = state.nodes().get(first.owner).filter(|node| !is_lost(node)) else {
         return fail("the node stopped first");
     };
-    // The node has booted or got room again, or it has lost the data and a failover must follow.
+    // The node has rebooted or has free space again, or it has lost the data and a failover must follow.
     if !must_leave(state, first, owner) || owner.description.lacks_volume(first.name()) {
         return Some(Step::Withdraw);
     }

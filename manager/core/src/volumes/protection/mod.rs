@@ -1,5 +1,5 @@
-//! Keeps volumes as their labels say: with standbys on other nodes, and with [`backups`]. [`failover`] and
-//! [`restore`] bring their data back from there.
+//! Protects volumes as their labels specify: with standbys on other nodes, and with [`backups`]. [`failover`] and
+//! [`restore`] recover the data from these copies.
 
 mod adoption;
 pub mod backups;
@@ -38,7 +38,7 @@ use crate::placement::targets::Targets;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::{Kind, State, Touched};
 
-/// Records that one plan changes, so that they fit into an entry.
+/// The maximum number of records that one plan changes, so that the plan fits into a log entry.
 const ROUND: usize = 64;
 
 /// Why a request is refused.
@@ -113,9 +113,10 @@ pub type LeaseWait = Arc<dyn Fn(&str) -> Duration + Send + Sync>;
 /// The planner. It has one key, because standbys compete for nodes.
 pub struct Protector {
     lease_wait: LeaseWait,
-    /// An automatic failover waits for a task that needs the volume, or for room on a standby.
+    /// Whether changes of tasks wake the planner. They do while an automatic failover waits for a task that needs the
+    /// volume, or for room on a standby.
     watches_tasks: bool,
-    /// The time of its first plan.
+    /// The time of this leader's first plan.
     leads_since: Option<Timestamp>,
 }
 
@@ -147,7 +148,7 @@ impl Planner for Protector {
             Kind::Node | Kind::Cluster if restored::mark(state).is_some() => true,
             kind => matches!(kind, Kind::Node | Kind::Cluster | Kind::ClusterVolume) && state.volumes().handles() > 0,
         });
-        // A service may have lost its last such label.
+        // A service may have lost its last protection label.
         let may_be_due = || {
             touched.objects.iter().any(|object| object.kind == Kind::Service)
                 && state.volumes().values().any(|record| is_protected(record))
@@ -198,7 +199,7 @@ pub fn may_grant(state: &State, node: NodeId, volumes: &[String]) -> bool {
     volumes.iter().all(|name| state.volume_on(name, node).is_some_and(|record| may_write(record)))
 }
 
-/// The node of a volume, and the volumes that its tasks use too.
+/// Returns the node of a volume, and all volumes that its tasks use.
 ///
 /// # Errors
 /// [`ProtectionError`].
@@ -225,7 +226,8 @@ fn is_protected(record: &ClusterVolume) -> bool {
         || record.recovery_failure.is_some()
 }
 
-/// Whether no other copy of that name is protected. A replica that was added for a while leaves such a copy.
+/// Whether no other copy with the record's name is protected. A temporary replica leaves an unprotected copy behind,
+/// which does not count.
 fn is_unique(state: &State, record: &ClusterVolume) -> bool {
     state.volumes_named(record.name()).iter().all(|other| other.id == record.id || !is_protected(other))
 }
@@ -291,7 +293,8 @@ impl<'a> Round<'a> {
             .or_else(|| backups::advance(self, record))
     }
 
-    /// Changes records together. Those that this round has changed already wait for the next one.
+    /// Changes `records` together. If this round has already changed any of them, the whole change waits for the next
+    /// round.
     fn change(&mut self, records: Vec<&'a ClusterVolume>, change: impl Fn(&mut ClusterVolume)) -> Option<()> {
         if records.iter().all(|record| !self.changed.contains(&record.id)) {
             self.changed.extend(records.iter().map(|record| record.id));

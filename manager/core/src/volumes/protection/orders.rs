@@ -95,7 +95,7 @@ fn standby_order(state: &State, records: Vec<&ClusterVolume>, standby: Standby) 
 
 fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Option<BackupOrder> {
     let run = records[0].backup_run.as_ref()?;
-    // A node of an earlier release would expire the backups of all lineages.
+    // A node with an earlier version of skep would expire the backups of all lineages.
     let expires = !run.requested && state.nodes().get(node)?.supports(Feature::Lineages);
     let volume = |record: &&ClusterVolume| {
         let repository = targets::access(state, &run.target, &repository_of(record.name())).ok()?;
@@ -107,7 +107,7 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
         let is_live = run.stack.is_some() && (run.live.contains(&name) || record.protection().capture.is_live);
         Some(OrderedBackup { name, repository, keep, lineage, labels, folder, is_live })
     };
-    // A path has no labels. A policy that cannot be read is a finding.
+    // A path on a node has no labels, so it takes its stack's policy. An unreadable policy is reported as a finding.
     let of_stack = || Some(super::inheritance::policy(state, run.stack.as_ref()?).ok()??.protection());
     let captures = records.iter().map(
         |record| if record.folder.is_some() { of_stack().unwrap_or_default() } else { record.protection() }.capture,
@@ -127,7 +127,8 @@ fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Opti
     })
 }
 
-/// The node gets no hooks of such a service, since it would report them as skipped.
+/// Whether all tasks of the service are on other nodes. `node` gets no hooks of that service, because it would report
+/// them as skipped.
 pub(super) fn runs_only_elsewhere(state: &State, service: &str, node: NodeId) -> bool {
     let service = state.services().named(service).and_then(|service| state.services().reference(service.id));
     let rows = service.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
@@ -138,7 +139,7 @@ pub(super) fn runs_only_elsewhere(state: &State, service: &str, node: NodeId) ->
 fn restore_order(state: &State, record: &ClusterVolume, node: NodeId) -> Option<RestoreOrder> {
     let recovery = record.recovery.as_ref().filter(|recovery| recovery.to == Some(node))?;
     let origin = recovery.origin.clone()?;
-    // Without its target, the node reports a failure.
+    // If the target is missing, the order has no repository, and the node reports a failure.
     let repository = restore::repository(state, &origin).ok().flatten();
     Some(RestoreOrder {
         name: record.name().to_owned(),
@@ -150,7 +151,8 @@ fn restore_order(state: &State, record: &ClusterVolume, node: NodeId) -> Option<
     })
 }
 
-/// The targets on a node. Managers may use all their repositories, and other nodes those of their runs.
+/// Returns the backup targets that `node` serves. Managers may use every repository in them. Other nodes may use only
+/// the repositories of their current backups and restores.
 fn folders(state: &State, node: NodeId) -> Vec<ServedFolder> {
     let all = state.cluster().into_iter().flat_map(|cluster| &cluster.backup_targets);
     let served = all.filter_map(|target| {

@@ -26,7 +26,7 @@ pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn RngCore) {
                 continue;
             }
             let is_elsewhere = |other: &Node| other.id != node.id && other.description.has_volume(name);
-            // That of a service is recorded when its task runs.
+            // The volume of a service is left out here, because it is recorded when its task runs.
             if state.volumes_named(name).is_empty()
                 && !of_services.get_or_insert_with(|| mounted(state, node)).contains(name)
                 && !state.nodes().values().any(|other| is_elsewhere(other))
@@ -39,8 +39,8 @@ pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn RngCore) {
     }
 }
 
-/// A volume keeps the labels of the service that has created it. A history or an epoch shows that they had their effect,
-/// and were removed since.
+/// Whether the record's protection has never been set. A volume keeps the labels of the service that created it. If the
+/// record has a backup history or an epoch, these labels have been in effect and were removed since.
 fn is_unset(record: &ClusterVolume, labels: &Labels) -> bool {
     let is_restored = record.backups.is_some() && !Protection::of(labels).schedule.is_empty();
     record.labels.is_empty()
@@ -50,7 +50,7 @@ fn is_unset(record: &ClusterVolume, labels: &Labels) -> bool {
         && (record.epoch == 0 || record.users.is_empty() || is_restored)
 }
 
-/// As a restore leaves it.
+/// Whether the history holds only what a restore writes: the target and the time of the restore.
 fn is_only_target(history: &BackupHistory) -> bool {
     *history
         == BackupHistory {
@@ -60,7 +60,8 @@ fn is_only_target(history: &BackupHistory) -> bool {
         }
 }
 
-/// A node reports the removal of a volume before its list changes, so the record may have been created again.
+/// Deletes the unused record of a volume that its node no longer has. A node reports the removal of a volume before its
+/// list of volumes changes, so the record may have been created again in between.
 pub(super) fn forget_removed(round: &mut Round<'_>, record: &ClusterVolume) -> Option<()> {
     let is_unused = record.has_own_labels
         && record.users.is_empty()

@@ -1,4 +1,4 @@
-//! The parts of a stack's recovery point: their backups as one run, and their restores.
+//! Backs up the parts of a stack's recovery point in one run, and restores them.
 
 use rand::RngCore;
 use skep_cluster::protection::{PartRestore, PointRun};
@@ -17,7 +17,7 @@ use crate::volumes::epochs::Epochs;
 use crate::volumes::group::VolumeGroup;
 use crate::volumes::recorder::new_record;
 
-/// Begins the run, and returns its sequence.
+/// Begins the backup of all parts, and returns the sequence number of the run.
 ///
 /// # Errors
 /// [`ProtectionError`].
@@ -46,7 +46,7 @@ pub fn save(state: &State, point: &PointRun, rng: &mut dyn RngCore) -> Result<(G
     Ok((group.change(|record| backups::begin(state, record, &run)), sequence))
 }
 
-/// `None` if it has begun already.
+/// Begins to fetch the backup of one part. Returns `None` if that has begun already.
 ///
 /// # Errors
 /// [`ProtectionError`].
@@ -73,7 +73,7 @@ pub fn fetch(state: &State, part: &PartRestore, env: &mut Env<'_>) -> Result<Opt
     restore::begin(state, &record, &request, Some(node), Some(part.stack.clone()), env.now).map(Some)
 }
 
-/// `None` if that has begun already.
+/// Begins to replace the data of the named parts with the fetched data. Returns `None` if that has begun already.
 ///
 /// # Errors
 /// If one of the restores has failed.
@@ -128,7 +128,8 @@ fn able_node<'a>(state: &'a State, node: NodeId, part: &str) -> Result<&'a Node,
     }
 }
 
-/// The record of a path. It follows the path to another node, because no data moves with it.
+/// Returns the record of a path on a node. If the path is now on another node, the record simply follows it, because no
+/// data is moved.
 fn folder(
     state: &State,
     stack: &str,
@@ -138,7 +139,7 @@ fn folder(
 ) -> Result<ClusterVolume, ProtectionError> {
     let name = folder_name(stack, path);
     let new = new_record(VolumeId::random(rng), &name, able_node(state, node, path)?);
-    // No node reports it among its volumes.
+    // No node reports a path among its volumes, so it must not count as lost.
     let new = ClusterVolume {
         folder: Some(StackPath { stack: stack.to_owned(), path: path.to_owned() }),
         may_be_empty: true,

@@ -1,13 +1,13 @@
-//! What a failover and a restore have in common: an operator's request, and the end.
+//! The parts that a failover and a restore share: the operator's request, and the final steps.
 //!
 //! | from | when | to |
 //! |---|---|---|
 //! | at rest | an operator asks; the owner of a leased volume is lost | preparing, with a new epoch |
-//! | preparing | a standby's copy will do, and all grants have run out; the restored data is on its node | last |
+//! | preparing | a standby's copy is usable, and all lease grants have expired; the restored data is on its node | last |
 //! | last | the node has sealed the new data | at rest on that node, with a new epoch; a failover reboots the stack |
-//! | preparing | a failure, a cancellation; the owner returns during a failover | at rest, with a new epoch |
+//! | preparing | a failure, a cancellation; the owner comes back during a failover | at rest, with a new epoch |
 //! | last | the node reports a failure, or is lost while the owner is back | at rest, with a new epoch |
-//! | last | the node is lost or full, and another standby's copy will do | at rest, from where a failover begins again |
+//! | last | the node is lost or full, and another standby's copy is usable | at rest, and a failover begins again |
 
 use std::time::Duration;
 
@@ -26,21 +26,21 @@ use crate::volumes::group::{Data, VolumeGroup, hand_over, is_lost};
 
 /// How long the failure of a request is shown.
 const FAILURE_SHOWN: Duration = Duration::from_secs(3600);
-/// Failovers that a record remembers until they are acknowledged.
+/// The maximum number of failovers that a record keeps until they are acknowledged.
 const MAX_FAILOVERS: usize = 16;
 
 pub(super) enum Step {
-    /// Into the last phase, on that node.
+    /// Enters the last phase, in which this node takes the volumes over.
     Replace(NodeId, Option<LostSpan>),
-    /// Into the next phase of a last round.
+    /// Enters the next phase of a last round.
     Enter(LastRound),
     Commit(NodeId),
-    /// Without a failure: the owner is back, no task needs the volumes, or another standby is better.
+    /// Ends the recovery without a failure: the owner is back, no task needs the volumes, or another standby is better.
     Withdraw,
     Fail(String),
 }
 
-/// Begins or cancels a failover or a restore. `node` is that of the request.
+/// Begins or cancels a failover or a restore. `node` is the node that the request names.
 ///
 /// # Errors
 /// [`ProtectionError`].
@@ -100,7 +100,7 @@ pub(super) fn automatic(record: &ClusterVolume, since: Timestamp) -> Recovery {
     }
 }
 
-/// It also ends a move that waits for the owner.
+/// Begins a recovery in the record. This also cancels a move that waits for the owner.
 pub(super) fn begin(record: &mut ClusterVolume, recovery: &Recovery, epoch: u64) {
     (record.recovery, record.recovery_failure) = (Some(recovery.clone()), None);
     (record.epoch, record.moving) = (epoch, None);
@@ -118,7 +118,7 @@ fn cancel(state: &State, name: &str, now: Timestamp) -> Result<Group, Protection
     Ok(group.change(|record| take(state, record, &step, epoch, now)))
 }
 
-/// By name.
+/// Returns the records of a recovery, sorted by name.
 pub(super) fn members<'a>(state: &'a State, recovery: &Recovery) -> Vec<&'a ClusterVolume> {
     let all = state.volumes().values().map(|record| &**record);
     let mut members: Vec<_> = all.filter(|record| record.recovery.as_ref() == Some(recovery)).collect();
@@ -146,7 +146,7 @@ pub(super) fn advance<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> O
     })
 }
 
-/// The next step once the node is known. It reports under the first name.
+/// Returns the next step once the new node is chosen. That node reports under the name of the first record.
 fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: NodeId) -> Option<Step> {
     let Some(node) = state.nodes().get(to) else {
         return Some(Step::Fail("its node was removed from the cluster".into()));
@@ -160,7 +160,7 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
         Some((TransferStage::Failed, error)) => return Some(Step::Fail(format!("node {hostname}: {error}"))),
         _ => {}
     }
-    // In the last phase the node may have the only good copy, so only the owner's return ends the wait for it.
+    // In the last phase the node may have the only good copy, so the recovery waits for it unless the owner comes back.
     if is_lost(node) && (!recovery.is_last || working_owner(state, first).is_some()) {
         return Some(Step::Fail(format!("node {hostname} is down")));
     }
@@ -176,7 +176,7 @@ fn judge(state: &State, records: &[&ClusterVolume], recovery: &Recovery, to: Nod
         .then_some(Step::Replace(to, None))
 }
 
-/// `epoch` is a new one.
+/// Applies a step to the record. `epoch` must be a new epoch.
 pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch: u64, now: Timestamp) {
     let Some(recovery) = record.recovery.take() else { return };
     let leftover = |node, keep, has_diverged| Leftover { node, epoch: record.epoch, keep, has_diverged };
@@ -225,7 +225,7 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
     if was_promoted && let Some(to) = elsewhere {
         record.standbys.retain(|standby| standby.node != to);
     }
-    // The failure of a last round counts no attempt, and is over when its node is back.
+    // A failed last round does not count as an attempt, and its failure is cleared when the node is back.
     let (requested, attempts) = (recovery.requested, u32::from(recovery.last_round.is_none()));
     record.recovery_failure =
         reason.map(|reason| MoveFailure { reason, at: now, to: recovery.to, attempts, requested });
@@ -233,7 +233,8 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
     record.epoch = epoch;
 }
 
-/// The failure of an automatic failover lasts until the owner is back, and so prevents another attempt.
+/// Clears the failure of a recovery once it no longer applies. The failure of an automatic failover stays until the
+/// owner is back, and so prevents another attempt.
 fn forget_failure<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let failure = record.recovery_failure.as_ref()?;
     let is_back = working_owner(round.state, record).is_some();

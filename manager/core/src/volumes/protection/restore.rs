@@ -34,7 +34,7 @@ pub(super) fn request(
     begin(state, &record_for(state, name, request, node, env.rng)?, request, node, None, env.now)
 }
 
-/// A new one if no node has the volume.
+/// Returns the record of the volume to restore, or a new record if no node has the volume.
 pub(super) fn record_for(
     state: &State,
     name: &str,
@@ -68,8 +68,8 @@ pub(super) fn begin(
     now: Timestamp,
 ) -> Result<Group, ProtectionError> {
     let is_moving = record.moving.as_ref().is_some_and(|moving| moving.phase != MovePhase::Waiting);
-    // An automatic failover waits for its standbys for ever, and they may be lost too.
-    // So does a restore whose node is lost in the last phase.
+    // A restore may replace a recovery that would wait forever: an automatic failover whose standbys are lost too, or a
+    // restore whose node is lost in the last phase.
     let is_off = |node| request.node_is_off && state.nodes().get(node).is_some_and(|node| is_lost(node));
     let is_given_up = |recovery: &Recovery| recovery.origin.is_some() && recovery.to.is_some_and(is_off);
     let waiting =
@@ -90,7 +90,7 @@ pub(super) fn begin(
     }))
 }
 
-/// A volume is restored on its node. Another one takes it only if that node does not have it, or is off.
+/// Chooses the node for a restore. It is the volume's own node, unless that node lacks the volume or is off.
 fn destination(
     state: &State,
     record: &ClusterVolume,
@@ -144,8 +144,8 @@ fn any_node<'a>(state: &'a State, targets: &mut Targets<'_>, tasks: &[ServiceRef
     state.nodes().get(best).map(|node| &**node).ok_or(MoveError::NoOtherNode)
 }
 
-/// Begins to restore one volume that a service names with `skep.restore-from`, and that no node has. The next round
-/// sees its node.
+/// Begins to restore a volume that a service names with `skep.restore-from`, and that no node has. Each round begins
+/// one restore, so that the next round sees which node it has chosen.
 pub(super) fn fill_new_volumes(round: &mut Round<'_>, rng: &mut dyn RngCore) {
     let services = round.state.services().iter();
     let mut asking = services.filter(|(_, service)| !service.pending_delete && labels::has_any(&service.spec));
@@ -188,7 +188,7 @@ fn first_missing(
     let (exists, mut record) =
         (failed.is_some(), failed.unwrap_or_else(|| new_record(VolumeId::random(rng), name, node)));
     let origin = Some(Origin { volume, target, name: String::new() });
-    // As a request, so that a failure is forgotten after a while, and the restore is tried again.
+    // It is marked as requested, so that a failure is cleared after a while, and the restore is tried again.
     let recovery =
         Recovery { origin, to: Some(record.owner), requested: true, ..recovery::automatic(&record, round.now) };
     recovery::begin(&mut record, &recovery, round.epochs.next());

@@ -1,4 +1,5 @@
-//! A cluster whose managers were restored from a backup. Its records are old, and it may be a drill beside the real one.
+//! A cluster whose managers were restored from a backup. Its records are old, and it may be a drill that runs beside
+//! the real cluster.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ pub fn mark(state: &State) -> Option<&Arc<Document>> {
     state.documents().named(&restored_path())
 }
 
-/// Refuses to write to a target.
+/// Refuses to write to a target while the cluster is marked as restored.
 ///
 /// # Errors
 /// [`ProtectionError::Restored`].
@@ -20,13 +21,15 @@ pub fn check_may_write(state: &State) -> Result<(), ProtectionError> {
     if mark(state).is_some() { Err(ProtectionError::Restored) } else { Ok(()) }
 }
 
-/// Whether a node of the backup has neither reported nor been marked as down. It may have a newer copy of any volume.
+/// Whether a node that the backup lists has neither reported nor been marked as down. That node may have a newer copy
+/// of any volume.
 pub(super) fn awaits_nodes(state: &State) -> bool {
     let Some(mark) = mark(state) else { return false };
     state.nodes().values().any(|node| node.state == NodeState::Unknown && node.meta.version <= mark.meta.version)
 }
 
-/// Backups resume once a node of the backup is back: those dial only the real cluster.
+/// Removes the mark, so that backups resume, once a node that the backup lists is back. These nodes connect only to the
+/// real cluster, and never to a drill.
 pub(super) fn end_if_real(round: &mut Round<'_>) {
     let state = round.state;
     let Some(mark) = mark(state).filter(|_| !awaits_nodes(state)) else { return };

@@ -1,4 +1,5 @@
-//! Replaces a backup target by one with another password. Schedules keep the name, and earlier backups get a new one.
+//! Replaces a backup target with a target that has another password. The new target takes over the name, so schedules
+//! use it. The old target, with the earlier backups, is renamed.
 
 use skep_proto::model::backup::{BackupHistory, BackupTarget, Place};
 use skep_proto::model::document::{Kind, Stored};
@@ -11,7 +12,7 @@ use super::targets::{find, is_same_place, put};
 use crate::store::{Change, Group, State};
 
 /// # Errors
-/// Unless the target `name` exists, and `retired` is free.
+/// If the target `name` does not exist, the name `retired` is taken, or a backup or restore is in progress.
 pub fn check_successor(state: &State, name: &str, retired: &str) -> Result<(), ProtectionError> {
     if let Ok(known) = find(state, retired) {
         return Err(ProtectionError::Invalid(format!(
@@ -36,10 +37,10 @@ pub fn check_apart(state: &State, new: &BackupTarget) -> Result<(), ProtectionEr
     }
 }
 
-/// Exchanges the names of two targets. In the same bucket, both use the successor's keys.
+/// Exchanges the names of two targets. If they are in the same bucket, both use the successor's keys.
 ///
 /// # Errors
-/// If one was removed, or a job is in progress.
+/// If one of the targets was removed, or a backup or restore is in progress.
 pub fn retire(state: &State, name: &str, successor: &str) -> Result<Group, ProtectionError> {
     check_idle(state)?;
     let (mut old, mut new) = (find(state, name)?.clone(), find(state, successor)?.clone());
@@ -72,7 +73,8 @@ pub fn retire(state: &State, name: &str, successor: &str) -> Result<Group, Prote
     Ok(changes.into())
 }
 
-/// Returns whether the last backup is in the target that is retired.
+/// If the last backup is in the target that is being retired, points it to that target's new name. Returns whether it
+/// did.
 fn follow(history: &mut BackupHistory, name: &str, retired: &str) -> bool {
     let usual = history.usual_target().unwrap_or_default().to_owned();
     let Some(last) = history.last.as_mut().filter(|last| last.target == name) else { return false };
@@ -87,7 +89,7 @@ pub(super) fn all_points(state: &State) -> impl Iterator<Item = (&Document, Poin
         .filter_map(|stored| Some((&**stored, stored.read().ok()?)))
 }
 
-/// A job would have its parts in two places.
+/// Refuses while a backup or restore is in progress, because its parts would end up in two places.
 fn check_idle(state: &State) -> Result<(), ProtectionError> {
     if all_points(state).any(|(_, points)| points.running().is_some())
         || state.volumes().values().any(|volume| volume.backup_run.is_some() || volume.recovery.is_some())

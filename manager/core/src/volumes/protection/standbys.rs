@@ -15,16 +15,16 @@ use crate::placement::filter;
 use crate::store::State;
 use crate::volumes::group::{VolumeGroup, is_lost};
 
-/// A standby that is down this long is replaced. A reboot is shorter.
+/// A standby that is down for this long is replaced. A reboot takes less time.
 const ABSENCE: Duration = Duration::from_secs(600);
 /// A standby whose rounds fail gets a successor once its copy is this much older than the interval.
 const FAILING: Duration = Duration::from_secs(15);
 /// The time that a standby has to catch up with an owner that has just returned.
 const RECONNECTING: Duration = Duration::from_secs(20);
-/// By then a new leader knows whether an owner that is recorded as ready is still there.
+/// The time after which a new leader knows whether an owner that is recorded as ready is still up.
 const NODES_KNOWN: Duration = Duration::from_secs(30);
 
-/// The records that have the same standbys as this one, by name.
+/// Returns the records that have the same owner and standbys as `record`, sorted by name.
 pub(super) fn members<'a>(state: &'a State, record: &'a ClusterVolume) -> Vec<&'a ClusterVolume> {
     let all = state.volumes().values().map(|other| &**other);
     let mut members: Vec<_> =
@@ -47,7 +47,8 @@ pub(super) fn strictest(records: &[&ClusterVolume]) -> Protection {
     asking.reduce(both).unwrap_or_default()
 }
 
-/// The standbys that the labels require, and the [spare](skep_proto::model::volume::Inherited::has_spare) one.
+/// Returns the number of standbys that the labels require, plus the
+/// [spare](skep_proto::model::volume::Inherited::has_spare) standby.
 fn wanted(records: &[&ClusterVolume]) -> usize {
     let inherited = Vec::from_iter(records.iter().filter_map(|record| record.inherited.as_ref()));
     let has_spare = !inherited.is_empty() && inherited.iter().all(|inherited| inherited.has_spare);
@@ -57,7 +58,7 @@ fn wanted(records: &[&ClusterVolume]) -> usize {
 /// Gives the volumes of a group the standbys that they need.
 pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
-    // A move to the only standby leaves none, but the lease.
+    // After a move to its only standby, a volume has no standby, but still has its lease.
     if record.standbys.is_empty() && !record.is_leased && record.protection().standbys == 0 {
         return None;
     }
@@ -93,7 +94,7 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
     })
 }
 
-/// The standby on `node` under a new epoch. The copy that it has stays valid, unless a volume has got other data.
+/// Returns the standby on `node` with a new epoch. Its copy stays valid, unless the data of a volume was replaced.
 fn renew(group: &VolumeGroup<'_>, node: NodeId, epoch: u64) -> Standby {
     if !group.state.supports(Feature::Reboots) {
         return Standby::new(node, epoch);
@@ -126,8 +127,9 @@ pub(super) fn judge_copies<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
     round.change(records, |record| record.standbys.clone_from(&standbys))
 }
 
-/// The present standbys that stay, and new ones; sorted. One that is unsuitable or does not keep up stays until enough
-/// others have a current copy. The fault may be the owner's, so each gets one successor at most.
+/// Returns the sorted nodes of the standbys: the present standbys that stay, and new ones. A standby that is unsuitable
+/// or behind stays until enough others have a current copy. Each standby gets at most one successor, because the fault
+/// may be the owner's.
 fn choose<'a>(
     round: &mut Round<'a>,
     group: &VolumeGroup<'a>,
@@ -175,7 +177,8 @@ fn choose<'a>(
     nodes
 }
 
-/// The standbys from which a failover would put a member beside a sibling, as far as other nodes can replace them.
+/// Returns the standbys on which a failover would put a member beside a sibling, but only as many as other nodes can
+/// replace.
 fn crowded<'a>(
     round: &mut Round<'a>,
     group: &VolumeGroup<'a>,
@@ -209,8 +212,9 @@ fn suits(group: &VolumeGroup<'_>, node: &Node) -> bool {
         })
 }
 
-/// Of the nodes with room for the tasks, one far from the pods that they avoid, and then with the fewest standbys. A
-/// manager that the quorum needs comes last: without both the leader and the standby, nobody grants a lease.
+/// Chooses a node for a standby among the nodes with room for the tasks. It prefers nodes far from the pods that the
+/// tasks avoid, and then nodes with the fewest standbys. A manager that the quorum needs comes last: its loss would
+/// take away both the leader and the standby, and nobody could grant a lease.
 fn best<'a>(round: &mut Round<'a>, group: &VolumeGroup<'a>, owner: &Node, taken: &[NodeId]) -> Option<NodeId> {
     let state = round.state;
     let is_cleaning = |node: &Node| group.records.iter().flat_map(|r| &r.leftovers).any(|left| left.node == node.id);

@@ -11,11 +11,11 @@ use skep_proto::model::{Cluster, Node};
 use super::{ProtectionError, check_managers, check_node};
 use crate::store::State;
 
-/// They are a part of the cluster's record.
+/// Targets are limited because they are stored in the cluster's record.
 const MAX_TARGETS: usize = 16;
 const MAX_CERTIFICATE_BYTES: usize = 32 << 10;
 
-/// The target of that name; without a name, the only one.
+/// Returns the target with that name. An empty name stands for the only target.
 ///
 /// # Errors
 /// If there is no such target.
@@ -28,7 +28,7 @@ pub fn find<'a>(state: &'a State, name: &str) -> Result<&'a BackupTarget, Protec
     }
 }
 
-/// What opens the repository at `path` of a target.
+/// Returns the location and the key of the repository at `path` in a target.
 ///
 /// # Errors
 /// If there is no such target, or its node was removed.
@@ -36,7 +36,7 @@ pub fn access(state: &State, target: &str, path: &str) -> Result<RepositoryAcces
     access_to(state, find(state, target)?, path)
 }
 
-/// The same for a target that need not be stored.
+/// Like [`access`], for a target that need not be stored.
 ///
 /// # Errors
 /// If its node was removed.
@@ -51,7 +51,7 @@ pub fn access_to(state: &State, target: &BackupTarget, path: &str) -> Result<Rep
     })
 }
 
-/// Whether [`access`] would succeed, without the cost of a key.
+/// Checks that [`access`] would succeed, without the cost of deriving a key.
 pub(super) fn check(state: &State, target: &str) -> Result<(), ProtectionError> {
     node_index(state, find(state, target)?).map(drop)
 }
@@ -71,8 +71,8 @@ pub fn split_node_url(url: &str) -> Option<(&str, &str)> {
     Some(rest.split_at(rest.find('/').unwrap_or(rest.len())))
 }
 
-/// The target that a request describes. `keys` are those of a bucket, and `node` is that of a folder. A target of that
-/// name keeps its password, so that keys can be changed.
+/// Returns the target that a request describes. `keys` are the access keys of a bucket, and `node` is the node of a
+/// folder. An existing target with that name keeps its password, so that its keys can be changed.
 ///
 /// # Errors
 /// [`ProtectionError`].
@@ -134,10 +134,10 @@ pub fn is_same_place(a: &Place, b: &Place) -> bool {
     }
 }
 
-/// The cluster with that target, in place of one of the same name.
+/// Returns the cluster's record with `target` added, or replacing the target with the same name.
 ///
 /// # Errors
-/// If there are too many, or another request has just added that name.
+/// If there are too many targets, or another request has just added that name.
 pub fn put(cluster: &Cluster, target: &BackupTarget) -> Result<Cluster, ProtectionError> {
     let mut cluster = cluster.clone();
     cluster.backup_targets.retain(|known| (&known.name, &known.password) != (&target.name, &target.password));
@@ -151,8 +151,8 @@ pub fn put(cluster: &Cluster, target: &BackupTarget) -> Result<Cluster, Protecti
     Ok(cluster)
 }
 
-/// The target of a volume whose labels and request name none: the one that it has used, so that a second target does
-/// not end its backups.
+/// Returns `named`, or if that is empty, the target that the volume used last. So adding a second target does not stop
+/// the backups of a volume that names none.
 pub fn usual<'a>(state: &'a State, named: &'a str, last: Option<&'a str>) -> &'a str {
     last.filter(|last| named.is_empty() && find(state, last).is_ok()).unwrap_or(named)
 }
