@@ -4,8 +4,8 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::str::FromStr;
 
+use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sha2::{Digest as _, Sha256};
 
 /// A SHA-256 digest; its text form is `sha256:` and 64 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -22,7 +22,9 @@ pub enum DigestError {
 
 impl Digest {
     pub fn of(bytes: &[u8]) -> Self {
-        Self(Sha256::digest(bytes).into())
+        let mut hasher = Hasher::default();
+        hasher.update(bytes);
+        hasher.finish()
     }
 
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
@@ -94,9 +96,16 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
-/// Computes a digest incrementally.
-#[derive(Clone, Default)]
-pub struct Hasher(Sha256);
+/// Computes a digest incrementally. It uses ring, which has vector code for processors without SHA instructions; the
+/// crate sha2 has only portable code for them.
+#[derive(Clone)]
+pub struct Hasher(Context);
+
+impl Default for Hasher {
+    fn default() -> Self {
+        Self(Context::new(&SHA256))
+    }
+}
 
 impl Hasher {
     pub fn update(&mut self, bytes: &[u8]) {
@@ -104,7 +113,7 @@ impl Hasher {
     }
 
     pub fn finish(self) -> Digest {
-        Digest(self.0.finalize().into())
+        Digest(self.0.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 }
 

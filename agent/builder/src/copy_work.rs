@@ -120,11 +120,9 @@ pub fn finish_file(path: &Path, mode: u32, modified: i64) -> io::Result<()> {
 
 /// The digest of a file as `--checksum` has it.
 pub fn sha256(path: &Path) -> io::Result<String> {
-    use sha2::Digest as _;
-    let mut hasher = sha2::Sha256::new();
+    let mut hasher = skep_proto::digest::Hasher::default();
     io::copy(&mut File::open(path)?, &mut hasher)?;
-    let digits: String = hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
-    Ok(format!("sha256:{digits}"))
+    Ok(hasher.finish().to_string())
 }
 
 /// What a `COPY` or `ADD` does with its sources, with all variables replaced. All of it is in the keys of its layer.

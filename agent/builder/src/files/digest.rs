@@ -8,6 +8,7 @@ use std::io::{self, Read};
 use rustix::fs::Stat;
 use skep_archive::unpack::Kind;
 use skep_archive::{ArchiveError, Node};
+use skep_proto::digest;
 
 use super::in_order::InOrder;
 use super::known::KnownFiles;
@@ -22,12 +23,11 @@ const LARGE: u64 = 1 << 20;
 
 /// A digest of several values in their order.
 #[derive(Debug, Clone)]
-pub struct Fingerprint(sha2::Sha256);
+pub struct Fingerprint(digest::Hasher);
 
 impl Fingerprint {
     pub fn new(kind: &str) -> Self {
-        use sha2::Digest as _;
-        Self(sha2::Sha256::new()).and(FORMAT).and(kind)
+        Self(digest::Hasher::default()).and(FORMAT).and(kind)
     }
 
     /// The key of a step, from all fields of the value that describes it. The code that executes a step gets this value
@@ -46,14 +46,12 @@ impl Fingerprint {
     }
 
     pub fn add(&mut self, value: &[u8]) {
-        use sha2::Digest as _;
-        self.0.update((value.len() as u64).to_be_bytes());
+        self.0.update(&(value.len() as u64).to_be_bytes());
         self.0.update(value);
     }
 
     pub fn finish(self) -> String {
-        use sha2::Digest as _;
-        hex::encode(self.0.finalize())
+        self.0.finish().hex()
     }
 }
 
@@ -66,8 +64,7 @@ impl std::hash::Hasher for Fields {
     }
 
     fn finish(&self) -> u64 {
-        use sha2::Digest as _;
-        self.0.0.clone().finalize()[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+        self.0.0.clone().finish().as_bytes()[..8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 }
 
@@ -161,11 +158,10 @@ fn content(known: Option<&KnownFiles>, stat: &Stat, read: impl FnOnce() -> io::R
 }
 
 fn read(mut file: File, buffer: &mut [u8]) -> io::Result<[u8; 32]> {
-    use sha2::Digest as _;
     let mut content = Fingerprint::new("content").0;
     loop {
         match file.read(buffer) {
-            Ok(0) => return Ok(content.finalize().into()),
+            Ok(0) => return Ok(*content.finish().as_bytes()),
             Ok(n) => content.update(&buffer[..n]),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),

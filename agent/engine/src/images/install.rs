@@ -52,7 +52,7 @@ impl Images {
         let (inner, lease) = (self.0.clone(), lease.clone());
         blocking(move || {
             let file = inner.content.open_blob(&blob)?;
-            let meta = inner.layers.unpack(diff_id, Metered { inner: file, meter })?;
+            let meta = inner.layers.unpack(diff_id, blob, Metered { inner: file, meter })?;
             // Held until here, because the work continues if its caller is cancelled.
             drop((lock, slot, lease));
             Ok(meta)

@@ -9,17 +9,20 @@
 //! closed to other users, because layers contain setuid programs.
 
 use std::fs;
-use std::io::Read;
+use std::io::{BufReader, Read};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use skep_archive::unpack::{ArchiveError, Limits, unpack_layer, unpack_plain};
+use skep_archive::unpack::{ArchiveError, LimitedReader, Limits, unpack_layer, unpack_plain};
 use skep_proto::digest::Digest;
 use tempfile::TempDir;
 
 use super::content::sync_dir;
 use super::error::ImageError;
+
+/// Bytes read at once.
+const BUFFER: usize = 128 << 10;
 
 #[derive(Debug, Clone)]
 pub struct LayerStore {
@@ -67,16 +70,22 @@ impl LayerStore {
         Ok(entries.flatten().filter_map(|e| Digest::from_hex(&e.file_name().to_string_lossy()).ok()).collect())
     }
 
-    /// Unpacks a layer, unless it is unpacked already. Blocks; the caller holds the diffID's lock.
+    /// Unpacks a layer from `source`, which is the verified blob `blob`, unless the layer is unpacked already. Blocks; the
+    /// caller holds the diffID's lock.
     ///
     /// # Errors
     /// [`ImageError::Archive`], or [`ImageError::WrongDigest`] if the content's digest is not `diff_id`.
-    pub fn unpack(&self, diff_id: Digest, source: impl Read) -> Result<LayerMeta, ImageError> {
+    pub fn unpack(&self, diff_id: Digest, blob: Digest, source: impl Read) -> Result<LayerMeta, ImageError> {
         if let Some(meta) = self.meta(&diff_id) {
             return Ok(meta);
         }
         let limits = &self.limits;
         let staged = self.stage_with(&format!("layer {diff_id}"), |content| {
+            // A plain layer is its own blob, so its digest has been checked.
+            if blob == diff_id {
+                let source = LimitedReader::new(BufReader::with_capacity(BUFFER, source), limits.bytes);
+                return Ok((unpack_plain(source, content, limits)?, None));
+            }
             let unpacked = unpack_layer(source, content, limits)?;
             Ok((unpacked.size, Some(unpacked.diff_id)))
         });
