@@ -103,6 +103,7 @@ fn main() {
     let [floor_one, floor_ten, floor_large, floor_run] = floors;
     say("a Compose project");
     let [deployed, redeployed] = apart(&in_turn(&mut engines, runs.div_ceil(2), stacks::deploy_and_change));
+    let rebuilt = in_turn(&mut engines, runs.div_ceil(2), stacks::change_a_line);
     say("rolling updates");
     let update = in_turn(&mut engines, updates, |engine| engine.rolling_update(10));
 
@@ -127,7 +128,7 @@ fn main() {
     let [input, output] = apart(&streams);
 
     say("pulls and builds");
-    let pull = pulls::measure(&mut engines, updates, pulled);
+    let [pull, load] = pulls::measure(&mut engines, updates, pulled);
     let mut steps = Project::of_steps();
     let cold = steps.build(&mut engines, updates, Some("0"));
     let cached = steps.build(&mut engines, runs, None);
@@ -142,7 +143,9 @@ fn main() {
     table::print(&[
         Row::new("five new services, until the site answers", Unit::Seconds, deployed),
         Row::new("one changed service, until it answers", Unit::Seconds, redeployed),
+        Row::new("a changed line of two built services, until the site answers", Unit::Seconds, rebuilt),
         Row::new(format!("pull of {pulled} MB, until it has run"), Unit::Seconds, pull),
+        Row::new(format!("`docker load` of {pulled} MB"), Unit::Seconds, load),
         Row::new("1 replica, create to running", Unit::Seconds, one).above(floor_one),
         Row::new("10 replicas, create to running", Unit::Seconds, ten).above(floor_ten),
         Row::new(format!("{large} replicas, create to running"), Unit::Seconds, churn.up).above(floor_large),

@@ -1,4 +1,4 @@
-//! A large image from a registry on this machine.
+//! A large image from a registry on this machine, and from an archive.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -12,27 +12,37 @@ use crate::{Pair, in_turn};
 const LAYERS: usize = 4;
 const FILE: usize = 50_000;
 
-/// The seconds of `docker run` with an image of so many megabytes that the engine lacks.
-pub fn measure(engines: &mut [Engine; 2], runs: usize, megabytes: usize) -> Pair {
-    let registry = Registry::start();
+/// The seconds of `docker run` with an image of so many megabytes that the engine lacks, and of its `docker load`.
+pub fn measure(engines: &mut [Engine; 2], runs: usize, megabytes: usize) -> [Pair; 2] {
+    let (registry, dir) = (Registry::start(), tempfile::tempdir().unwrap());
+    let archive = dir.path().join("image.tar");
+    let archive = archive.to_str().unwrap();
     let host = |engine: &Engine| format!("{}:{}", engine.gateway(), registry.port());
     let image = |engine: &Engine| format!("{}/pulled", host(engine));
     for engine in &*engines {
         engine.docker_cli(&["login", "-u", USER, "-p", PASSWORD, &host(engine)]);
     }
     let [_, docker] = &*engines;
-    publish(docker, &image(docker), megabytes);
-    in_turn(engines, runs, |engine| {
+    let saved = image(docker);
+    publish(docker, &saved, megabytes, archive);
+    let pulls = in_turn(engines, runs, |engine| {
         rustix::fs::sync();
         let before = registry.sent("/blobs/");
         let took = engine.docker_cli(&["run", "--rm", &image(engine), "/bin/true"]);
         engine.docker_cli(&["rmi", &image(engine)]);
         assert!(registry.sent("/blobs/") >= before + LAYERS, "{} had kept layers", engine.host());
         took
-    })
+    });
+    let loads = in_turn(engines, runs, |engine| {
+        rustix::fs::sync();
+        let took = engine.docker_cli(&["load", "--input", archive]);
+        engine.docker_cli(&["rmi", &saved]);
+        took
+    });
+    [pulls, loads]
 }
 
-fn publish(engine: &Engine, image: &str, megabytes: usize) {
+fn publish(engine: &Engine, image: &str, megabytes: usize, archive: &str) {
     let (dir, mut random) = (tempfile::tempdir().unwrap(), File::open("/dev/urandom").unwrap());
     let (mut dockerfile, mut content) = (format!("FROM {IMAGE}\n"), vec![0; FILE]);
     for layer in 0..LAYERS {
@@ -49,6 +59,7 @@ fn publish(engine: &Engine, image: &str, megabytes: usize) {
     fs::write(dir.path().join("Dockerfile"), dockerfile).unwrap();
     engine.docker_cli(&["build", "--tag", image, dir.path().to_str().unwrap()]);
     engine.docker_cli(&["push", image]);
+    engine.docker_cli(&["save", "--output", archive, image]);
     engine.docker_cli(&["rmi", image]);
     engine.docker_cli(&["builder", "prune", "--all", "--force"]);
 }

@@ -1,4 +1,4 @@
-//! A Compose project of five services, deployed by `skep apply` and by `docker compose up`.
+//! Compose projects, deployed by `skep apply` and by `docker compose up`.
 
 use std::fs;
 use std::path::Path;
@@ -11,26 +11,43 @@ use crate::engine::{Engine, IMAGE, until};
 
 const PORT: u16 = 8080;
 
-/// The seconds until the site of a new project answers, and until it answers with a changed service.
+/// The seconds until the site of five new services answers, and until it answers with a changed service.
 pub fn deploy_and_change(engine: &mut Engine) -> [f64; 2] {
+    two_versions(engine, &[], |dir, version| fs::write(dir.join("compose.yml"), five_services(version)).unwrap())
+}
+
+/// The seconds until a site answers with a changed line of its source, which its web and its worker are built from.
+pub fn change_a_line(engine: &mut Engine) -> f64 {
+    let [_, changed] = two_versions(engine, &["--build"], |dir, version| {
+        fs::write(dir.join("compose.yml"), shared_build()).unwrap();
+        fs::write(dir.join("Dockerfile"), format!("FROM {IMAGE}\nCOPY index.html /\n")).unwrap();
+        fs::write(dir.join("index.html"), version).unwrap();
+    });
+    changed
+}
+
+/// Deploys two versions of a new project, whose files `write` makes, and removes it.
+fn two_versions(engine: &mut Engine, flags: &[&str], write: impl Fn(&Path, &str)) -> [f64; 2] {
     let (parent, name) = (tempfile::tempdir().unwrap(), engine.new_name());
     let dir = parent.path().join(&name);
     fs::create_dir(&dir).unwrap();
-    let times = ["first", "second"].map(|version| deploy(engine, &dir, version));
+    let times = ["first", "second"].map(|version| {
+        write(&dir, &format!("{version} of {name}"));
+        deploy(engine, &dir, flags, version)
+    });
     let removal: &[&str] = if engine.is_skep() { &["stack", "rm", &name] } else { &["down"] };
     succeed(client(engine, &dir).args(removal));
     engine.remove_all(&[]);
     times
 }
 
-fn deploy(engine: &Engine, dir: &Path, version: &str) -> f64 {
-    fs::write(dir.join("compose.yml"), file(version)).unwrap();
+fn deploy(engine: &Engine, dir: &Path, flags: &[&str], version: &str) -> f64 {
     let arguments: &[&str] = if engine.is_skep() { &["apply"] } else { &["up", "--detach"] };
     let (mut command, site) = (client(engine, dir), format!("{}:{PORT}", engine.address()));
     let began = Instant::now();
     std::thread::scope(|scope| {
         // `skep apply` keeps running after the site answers.
-        scope.spawn(|| succeed(command.args(arguments)));
+        scope.spawn(|| succeed(command.args(arguments).args(flags)));
         until("the site answers", Duration::from_millis(2), || match http(&site, "/") {
             Ok(body) if body.contains(version) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -39,7 +56,17 @@ fn deploy(engine: &Engine, dir: &Path, version: &str) -> f64 {
     })
 }
 
-fn file(version: &str) -> String {
+fn shared_build() -> String {
+    let common = "build: ., restart: unless-stopped, stop_signal: SIGKILL";
+    format!(
+        "services:
+  web: {{{common}, command: [/bin/busybox, httpd, -f], ports: ['{PORT}:80']}}
+  worker: {{{common}, command: [/bin/sleep, '1000000']}}
+"
+    )
+}
+
+fn five_services(version: &str) -> String {
     // As pid 1 these programs ignore SIGTERM: the grace period would be measured.
     let common = format!("image: '{IMAGE}', restart: unless-stopped, stop_signal: SIGKILL");
     let idle = format!("{common}, command: [/bin/sleep, '1000000']");

@@ -40,7 +40,9 @@ Each figure is the median of its runs, and less is better; the ratio is Docker's
 - `docker run --rm`: by one docker CLI, whose own time is in it. `docker ps` shows about how much that is.
 - Five services: `skep apply` and `docker compose up` of one file, with a volume, a published port and two levels of
   `depends_on`. The client's time is in it.
-- Pull: `docker run --rm` of four layers with files of 50 kB, from a registry on the same machine.
+- A changed line: the same commands with `--build`, for a web service and a worker whose image copies one file.
+- Pull: `docker run --rm` of four layers with files of 50 kB, from a registry on the same machine. Load: the same
+  image, as that Docker saves it.
 - Rolling update: no delay, no time to monitor; until all replicas are new.
 - `POST /services/create`: services without replicas. `GET /tasks`: tasks that wait for a node.
 - Builds: by the same docker CLI with BuildKit. Half of the 20 steps copy a file, the others run a command.";
