@@ -49,7 +49,7 @@ pub struct Flags {
     /// File with settings in YAML: the same names as the flags [default: /etc/skep/daemon.yml, if it exists]
     #[arg(long, env = "SKEP_CONFIG")]
     config: Option<PathBuf>,
-    /// A daemon.json of dockerd, whose settings come before those of --config
+    /// A daemon.json of dockerd; its settings override those of --config
     #[arg(long, env = "SKEP_CONFIG_FILE")]
     config_file: Option<PathBuf>,
     /// Check the settings and the files that they name, and exit
@@ -110,7 +110,7 @@ pub struct Settings {
     /// Another host name or address by which browsers reach the dashboard, for its certificate; may be repeated
     #[arg(long, env = "SKEP_DASHBOARD_NAME", value_delimiter = ',')]
     dashboard_name: Vec<String>,
-    /// Certificate of the dashboard, with those that lead to its authority [default: one that the cluster issues]
+    /// Certificate of the dashboard, followed by its intermediate certificates [default: one that the cluster issues]
     #[arg(long, env = "SKEP_DASHBOARD_CERT")]
     dashboard_cert: Option<PathBuf>,
     /// Key of the dashboard's certificate
@@ -134,7 +134,7 @@ pub struct Settings {
     /// Resources that tasks may reserve, when not all of the machine: cpus=4,memory=8GiB
     #[arg(long, env = "SKEP_CAPACITY")]
     capacity: Option<String>,
-    /// Memory that all containers together leave to the host and skep, like 2GiB; 0 for none [default: what those use]
+    /// Memory to keep free of containers for the host and skep, like 2GiB; 0 for none [default: what the host and skep use]
     #[arg(long, env = "SKEP_RESERVED_MEMORY", value_name = "SIZE")]
     reserved_memory: Option<String>,
     /// Registry that may be used without TLS, HOST:PORT, or a subnet of such registries; may be repeated. Loopback
@@ -178,7 +178,7 @@ pub struct Settings {
     /// Subnet of the default bridge [default: the first free one of Docker's, from 172.17.0.0/16]
     #[arg(long, env = "SKEP_BRIDGE_SUBNET")]
     bridge_subnet: Option<String>,
-    /// Range of skep's own addresses: routing mesh and task links [default: the cluster's; of a new one 100.64.0.0/10, or another free one]
+    /// Address range for the routing mesh and the links of tasks [default: the cluster's; a new cluster takes 100.64.0.0/10 if that is free]
     #[arg(long, env = "SKEP_INFRA_SUBNET")]
     infra_subnet: Option<String>,
     /// UDP port of WireGuard, which encrypts the traffic between nodes [default: 51820]
@@ -202,7 +202,7 @@ pub struct Settings {
     /// Cgroup namespace of containers, host or private [default: private on cgroup version 2, else host]
     #[arg(long, env = "SKEP_DEFAULT_CGROUPNS_MODE")]
     default_cgroupns_mode: Option<String>,
-    /// MTU of the default bridge in bytes [default: that of the way out]
+    /// MTU of the default bridge in bytes [default: the MTU of the interface with the node's data path address, or 1500]
     #[arg(long, env = "SKEP_MTU")]
     mtu: Option<u32>,
     /// Whether containers on the default bridge reach each other [default: true]

@@ -73,9 +73,8 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
             if !made.stacks.is_empty() {
                 advise(
                     "give it only to a CI that you trust. It can run any image that the cluster can pull, read the logs \
-                    of an earlier stack of the same name, create objects whose names begin with that name, give \
-                    routes to a Traefik by an image's labels, and ask a forward-auth past its rate limit \
-                    (docs/reference/tokens.md).",
+                    of an earlier stack of the same name, create objects whose names begin with that name, and ask a \
+                    forward-auth past its rate limit (docs/reference/tokens.md).",
                 );
             }
         }

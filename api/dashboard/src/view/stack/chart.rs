@@ -16,7 +16,7 @@ use crate::view::clock;
 const LINES: usize = 6;
 /// Parts of a graph that are links.
 const COLUMNS: u64 = 50;
-/// The most milliseconds that the gateway tells apart.
+/// The longest latency in milliseconds that the gateway's histogram resolves.
 const SLOWEST: u64 = BOUNDS[BOUNDS.len() - 1];
 
 /// Its class in the style sheet, and its values by the beginning of each step.

@@ -50,7 +50,7 @@ pub struct ApplyCommand {
     /// Build the images of `build` sections; this is the default
     #[arg(long = "build", conflicts_with = "no_build")]
     _build: bool,
-    /// Build no images: those of `build` sections must exist
+    /// Do not build; the images of `build` sections must already exist
     #[arg(long)]
     no_build: bool,
     /// Only show what would be changed
@@ -78,7 +78,7 @@ pub struct ApplyOptions {
     /// Remove nothing, not even what earlier applies of the same files created
     #[arg(long, conflicts_with = "prune")]
     no_prune: bool,
-    /// Also undo manual changes
+    /// Undo manual changes, and override the safety checks: storage may then start empty, or get two writers
     #[arg(long)]
     force: bool,
     /// Accept the loss that the plan lists under this name: a path, a volume or a variable
