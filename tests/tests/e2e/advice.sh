@@ -19,6 +19,7 @@ volumes: {data: }
 END
 skep apply --wait=ready
 says 'no changes' skep apply --service web
+says 'no changes' skep apply --prune
 says 'takes over' skep apply --import ./config --wait=ready
 
 says app.ini skep stack files ls ./config
@@ -63,6 +64,7 @@ refused 'in progress' skep stack restore shop --cancel
 says shop skep stack backups shop --target offsite
 skep stack backups shop --rm "$(skep stack backups shop --format '{{.ID}}')"
 skep volume backup shop_data
+skep volume backup shop_data --to offsite
 skep volume restore shop_data --target offsite --as copy
 refused 'm1 is up' skep volume failover shop_data --accept-loss
 refused failover skep volume failover shop_data --acknowledge
@@ -79,6 +81,8 @@ skep stack follow blog https://127.0.0.1:1/blog.git --env-file .env --admin --no
 skep stack variables blog --env-file .env
 says TAG skep stack variables blog --set TAG=7
 skep stack rights blog --revoke port:8080
+skep stack rights blog --allow 'label:traefik.*'
+says label:traefik skep stack rights blog
 skep stack retry blog --pull -d
 skep stack unfollow blog
 
