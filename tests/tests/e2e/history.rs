@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use anyhow::ensure;
+use rustix::process::{Pid, Signal, kill_process};
 use skep_tests::images::load_busybox;
 use skep_tests::small_disk::SmallDisk;
 use skep_tests::{Lab, Programs, eventually};
@@ -99,7 +100,7 @@ fn a_full_disk_loses_old_logs_and_no_service() {
     let dir = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(dir.path()).unwrap();
     // The one node sees the host's files: its small disk is mounted there.
-    let lab = Lab::up_below(dir.path(), 1, 0, &[]);
+    let mut lab = Lab::up_below(dir.path(), 1, 0, &[]);
     lab.tolerate_silence();
     load_busybox(&lab);
     create(&lab, "shop_web", "m1", "", "echo serving; exec sleep 600");
@@ -110,7 +111,11 @@ fn a_full_disk_loses_old_logs_and_no_service() {
     assert_eq!(lab.skep("m1", "stack logs --raw --grep 'the end' shop").unwrap(), "the end\n");
     let tasks = lab.running("m1", "shop_web");
 
+    // The daemon is stopped meanwhile, or the filler could take the room that the archive makes.
+    let daemon = Pid::from_raw(lab.pid("m1").try_into().unwrap()).unwrap();
+    kill_process(daemon, Signal::STOP).unwrap();
     disk.fill().unwrap();
+    kill_process(daemon, Signal::CONT).unwrap();
     eventually("the archive has made room", || {
         let room = rustix::fs::statvfs(dir.path())?;
         ensure!(room.f_bavail * room.f_frsize > 1 << 20, "the disk is full");
