@@ -111,7 +111,7 @@ fn a_full_disk_loses_old_logs_and_no_service() {
     assert_eq!(lab.skep("m1", "stack logs --raw --grep 'the end' shop").unwrap(), "the end\n");
     let tasks = lab.running("m1", "shop_web");
 
-    // The daemon is stopped meanwhile, or the filler could take the room that the archive makes.
+    // Stop the daemon while the disk is filled, or `fill` could use the space that the archive frees.
     let daemon = Pid::from_raw(lab.pid("m1").try_into().unwrap()).unwrap();
     kill_process(daemon, Signal::STOP).unwrap();
     disk.fill().unwrap();
