@@ -17,3 +17,14 @@ pub fn clean_relative(path: &str) -> String {
 pub fn clean_absolute(path: &str) -> String {
     format!("/{}", clean_relative(path))
 }
+
+/// The rest of `path` after `root`: empty, or `/a/b`.
+pub fn below<'p>(root: &str, path: &'p str) -> Option<&'p str> {
+    let rest = path.strip_prefix(root)?;
+    (rest.is_empty() || (rest.starts_with('/') && rest.split('/').all(|part| part != ".."))).then_some(rest)
+}
+
+/// Whether one of the paths contains the other.
+pub fn overlap(a: &str, b: &str) -> bool {
+    below(a, b).or(below(b, a)).is_some()
+}

@@ -1,7 +1,7 @@
 //! Entry points for fuzzers. None panics, and each has bounded work for any input.
 
 use serde_json::Value;
-use skep_plan::{How, Observed, Wanted, plan};
+use skep_proto::model::stack::wanted::Wanted;
 
 use crate::compose::interpolate::{Interpolation, Variables};
 use crate::kube::known::ClusterContext;
@@ -9,15 +9,13 @@ use crate::kube::objects::read_with;
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{self, Input, NoDisk, Options};
 
-/// Reads a Compose file or Kubernetes manifests, and plans the stack.
-pub fn file(bytes: &[u8]) {
-    let Ok(text) = crate::text::decode(bytes.to_vec()) else { return };
+/// Reads a Compose file or Kubernetes manifests. Returns the stack, for the caller to plan it.
+pub fn file(bytes: &[u8]) -> Option<Wanted> {
+    let text = crate::text::decode(bytes.to_vec()).ok()?;
     let input = Input { name: "file.yml".to_owned(), text, directory: "/".into() };
     let options = Options { stack: Some("demo".to_owned()), environment: variables(), ..Options::default() };
-    drop(match reader::read(&[input], &options, &NoDisk) {
-        Ok(stack) => plan(&Wanted::from(&stack), &Observed::default(), How::default()).to_string(),
-        Err(problems) => problems.to_string(),
-    });
+    let stack = reader::read(&[input], &options, &NoDisk).map_err(|problems| problems.to_string());
+    Some(Wanted::from(&stack.ok()?))
 }
 
 /// Reads a list of objects in JSON, as the planner of the Kubernetes API does.
@@ -46,6 +44,9 @@ fn variables() -> Variables {
 mod tests {
     use proptest::prelude::*;
     use proptest::sample::Index;
+    use skep_core::apply::plan::{Observed, plan};
+    use skep_docker_json::plan::Shown;
+    use skep_proto::model::stack::plan::How;
 
     const VALID: [&str; 4] = [
         include_str!("compose/testdata/shared-middleware.yml"),
@@ -55,10 +56,14 @@ mod tests {
             "env":[{"name":"A","value":"$(A)"}]}]}}]"#,
     ];
 
+    fn planned(bytes: &[u8]) {
+        drop(super::file(bytes).map(|wanted| Shown(&plan(&wanted, &Observed::default(), How::default())).to_string()));
+    }
+
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            [super::file, super::objects, super::interpolation].iter().for_each(|read| read(&bytes));
+            [planned, super::objects, super::interpolation].iter().for_each(|read| read(&bytes));
         }
 
         #[test]
@@ -71,7 +76,7 @@ mod tests {
                 let at = at.index(bytes.len());
                 bytes.splice(at..(at + removed).min(bytes.len()), inserted.bytes());
             }
-            [super::file, super::objects, super::interpolation].iter().for_each(|read| read(&bytes));
+            [planned, super::objects, super::interpolation].iter().for_each(|read| read(&bytes));
         }
     }
 }

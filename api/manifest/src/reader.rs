@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use skep_plan::sources::Environment;
+use skep_proto::model::stack::wanted::sources::Environment;
 
 use super::kube::known::{ClusterContext, StackContext};
 use super::problem::{FileId, Problems, SourceLocation};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use skep_plan::sources::{SourceFile, Sources};
+use skep_proto::model::stack::wanted::sources::{SourceFile, Sources};
 
 use crate::compose::dotenv;
 use crate::reader::{self, Disk, Input, Options, VariableFile};

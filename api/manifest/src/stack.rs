@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use skep_plan::Refusal;
-use skep_plan::checkout::Checkout;
-pub use skep_plan::object::Object;
-pub use skep_plan::{covers, origin_key};
 pub use skep_proto::labels::IMAGE_LABEL;
 pub use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::container::VolumeOptions;
 pub use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::kube::applied::AppliedPods;
 pub use skep_proto::model::schedule::{Concurrency, Schedule};
+use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::wanted::checkout::Checkout;
+pub use skep_proto::model::stack::wanted::covers;
+pub use skep_proto::model::stack::wanted::object::Object;
+pub use skep_proto::model::stack::wanted::origin_key;
 use skep_proto::model::{FileKind, Labels, NetworkSpec, ServiceSpec};
 use skep_proto::reference::full_image;
 
@@ -39,8 +40,8 @@ pub struct Stack {
     pub sources: Problems,
     /// For Compose files with the meaning that they have under `docker compose up`.
     pub checkout: Option<Checkout>,
-    /// See [`skep_plan::Wanted::sources`].
-    pub kept: Option<Box<skep_plan::sources::Sources>>,
+    /// See [`skep_proto::model::stack::wanted::Wanted::sources`].
+    pub kept: Option<Box<skep_proto::model::stack::wanted::sources::Sources>>,
 }
 
 impl Stack {
@@ -144,7 +145,7 @@ pub struct Parts {
     /// It becomes [`Stack::checkout`].
     pub checkout: Option<Checkout>,
     /// Only Compose files have any.
-    pub directives: skep_plan::directives::Directives,
+    pub directives: skep_proto::model::stack::wanted::directives::Directives,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_plan::{FileWanted, Wanted};
+use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 
 use crate::stack::{Follower, Stack};
 

@@ -16,7 +16,6 @@ pub mod listeners;
 pub mod locate;
 pub mod logins;
 pub mod logs;
-pub mod pod_network;
 mod replacement;
 mod snapshots;
 mod stack_volumes;

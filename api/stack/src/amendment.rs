@@ -1,21 +1,20 @@
 //! Gives a stack new variables without a checkout. Pure.
 //!
-//! The [files of the last revision](skep_plan::sources) are read with the variables of then, and with those of now. Each
+//! The [files of the last revision](skep_proto::model::stack::wanted::sources) are read with the variables of then, and with those of now. Each
 //! field that differs is changed in the revision's specs, which keep their built images, sent files and storage.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use skep_backend::apply::{Base64, FileContent};
 use skep_backend::state::ClusterState;
 use skep_manifest::sources::{is_stand_in, read_again};
 use skep_manifest::stack::{DeclaredFile, Stack, StackService};
-use skep_plan::sources::{Sources, Variables};
-use skep_plan::{FileWanted, Wanted};
+use skep_proto::model::stack::wanted::sources::{Sources, Variables};
+use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 use skep_proto::model::{Dialect, ServiceSpec};
 use skep_proto::text::listed;
 
-use crate::messages::{Base64, FileContent};
-use crate::revisions::History;
 use crate::{Request, Revision, StackError, StackLimit};
 
 /// It holds secrets, and so has no `Debug`.
@@ -30,7 +29,7 @@ pub struct Amendment {
 }
 
 pub(crate) fn of(state: &dyn ClusterState, stack: &str) -> Result<Amendment, StackError> {
-    let history = History::of(state, stack)?;
+    let history = crate::revisions::history(state, stack)?;
     let Some((last, present)) = history.last().zip(history.last_wanted()) else { return Ok(Amendment::default()) };
     let before = present.sources.as_deref().ok_or_else(|| needs_apply("the last release has not kept its files"))?;
     let stored = Variables::from_iter(state.stack(stack)?.variables.into_iter().map(|(name, value)| (name, value.0)));

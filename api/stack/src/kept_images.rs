@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use skep_backend::apply::Apply;
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_operations::Backend;
-use skep_plan::{Refusal, Wanted};
 use skep_proto::labels::REVISION_LABEL;
+use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{ServiceSpec, sent_files};
 use skep_proto::reference::full_image;
 
-use crate::decide::Apply;
-use crate::revisions::History;
-use crate::{Request, Revision};
+use crate::Request;
 
 /// The images of all revisions of all stacks. One that cannot be read cannot be returned to either.
 pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
@@ -26,7 +26,8 @@ pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
     let labels = configs.iter().map(|config| &config.spec.annotations.labels);
     let stacks =
         labels.filter(|labels| labels.contains_key(REVISION_LABEL)).filter_map(|labels| labels.get(STACK_LABEL));
-    let histories = BTreeSet::from_iter(stacks).into_iter().filter_map(|stack| History::of(state, stack).ok());
+    let histories =
+        BTreeSet::from_iter(stacks).into_iter().filter_map(|stack| crate::revisions::history(state, stack).ok());
     histories
         .flat_map(|history| history.revisions)
         .flat_map(|revision| of_stack(&revision.pinned()).into_iter().zip(std::iter::repeat(revision.wanted.name)))
@@ -35,23 +36,6 @@ pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
 
 pub fn of_stack(wanted: &Wanted) -> BTreeSet<String> {
     wanted.services.values().flat_map(|spec| spec.task.images()).map(str::to_owned).collect()
-}
-
-impl Revision {
-    /// Its stack with the digests that the tags of its images stood for.
-    pub fn pinned(&self) -> Wanted {
-        let mut wanted = self.wanted.clone();
-        for (name, spec) in &mut wanted.services {
-            for image in spec.task.containers.iter_mut().map(|container| &mut container.image) {
-                let tag = full_image(image);
-                let is_it = |pinned: &&String| pinned.split_once('@').is_some_and(|(own, _)| full_image(own) == tag);
-                if let Some(pinned) = self.images.get(name).into_iter().flatten().find(is_it) {
-                    image.clone_from(pinned);
-                }
-            }
-        }
-        wanted
-    }
 }
 
 /// Adds to the revision of an apply the digests that its services have afterwards.

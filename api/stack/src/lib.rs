@@ -1,20 +1,16 @@
 //! Applies of stacks: a manager decides what changes and writes it, and the leader judges the release.
 //!
 //! ```text
-//! skep apply, dashboard -> stacks.rs -> decide.rs -> transactions.rs: release, revision and services in the store
-//!                                                    planner.rs: the leader asks the core for verdict and undo
+//! skep apply, dashboard -> stacks.rs -> decide.rs (the core) -> transactions.rs: release, revision and services in the store
+//!                                                               planner.rs: the leader asks the core for verdict and undo
 //! ```
 
-mod admission;
 mod amendment;
-mod change;
-mod consent;
 mod credentials;
 mod decide;
 mod earlier;
-mod environments;
+mod export;
 pub mod files;
-mod first_start;
 pub mod follow;
 pub mod inventory;
 mod kept_images;
@@ -22,10 +18,6 @@ mod life_cycles;
 mod limit;
 mod messages;
 mod networks;
-mod observe;
-mod older_secrets;
-mod one_offs;
-mod order;
 mod pins;
 mod planner;
 mod pods;
@@ -46,9 +38,6 @@ mod tests;
 mod transactions;
 mod unattended;
 mod unsettled;
-#[cfg(test)]
-mod variable_tests;
-mod writers;
 
 use skep_backend::ControlError;
 use skep_proto::model::document::Unreadable;
@@ -57,12 +46,13 @@ use skep_proto::model::stack::rights;
 pub use amendment::Amendment;
 pub use life_cycles::with_swarm_life_cycle;
 pub use limit::StackLimit;
-pub use messages::{Accepted, Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
+pub use messages::{Answer, CANCELLED, ExportFormat, Progress, Request, ResolveImage, RevisionResult};
 pub use planner::Releases;
-pub use revisions::Revision;
+pub use skep_backend::apply::Accepted;
 pub use skep_manifest::export::Exported;
 pub use skep_manifest::kube::known::StackContext;
 pub use skep_manifest::reader::is_stack_name;
+pub use skep_proto::model::stack::revision::Revision;
 pub use stacks::Stacks;
 pub use storage::backups::{empty_starts, empty_volumes};
 pub use takeover::finish_takeovers;

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use skep_backend::state::ClusterState;
 use skep_proto::model::{Dialect, Service};
 
-use crate::revisions::History;
-
 /// The services of an applied Compose file that Compose's commands see, although their containers lack its labels.
 pub fn with_swarm_life_cycle(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
     let mut services = state.services();
@@ -17,7 +15,7 @@ pub fn with_swarm_life_cycle(state: &dyn ClusterState, stack: &str) -> Vec<Arc<S
     if services.is_empty() {
         return services;
     }
-    let history = History::of(state, stack).unwrap_or_default();
+    let history = crate::revisions::history(state, stack).unwrap_or_default();
     let of_files = |service: &Service| history.last_wanted()?.services.get(&service.spec.annotations.name);
     // Beside services that it can stop, `docker compose stop` passes over one with a `deploy.restart_policy`.
     services.retain(|one| of_files(one).is_some_and(|spec| !has_compose_life_cycle || spec.task.restart.is_none()));

@@ -12,6 +12,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_backend::apply::{Change, Object};
 use skep_backend::ownership::{Claim, Copies, Owners};
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::{IMAGE_LABEL, STACK_LABEL};
@@ -26,8 +27,7 @@ use skep_proto::model::{Annotations, ContainerSpec, FileKind, Labels, NetworkSpe
 use skep_proto::reference::{Parts, full_image, without_digest};
 use skep_proto::settings::{self, Setting, mistakes};
 
-use crate::change::{Change, Object};
-use crate::{Request, StackError, observe};
+use crate::{Request, StackError};
 
 const TMPFS_OPTIONS: [&str; 10] = ["exec", "noexec", "nosuid", "nodev", "ro", "rw", "uid", "gid", "mode", "size"];
 /// Those that every container has. Adding them back after `cap_drop: [ALL]` gives less than the default.
@@ -116,7 +116,9 @@ impl StackLimit {
     pub(crate) fn check_request(&self, request: &Request, state: &dyn ClusterState) -> Result<(), StackError> {
         let wanted = &request.wanted;
         // Its prune would take the admin's Services and policies away.
-        if self.has(&wanted.name) && crate::pods::seen(state, wanted).values().any(|pods| pods.stack == wanted.name) {
+        if self.has(&wanted.name)
+            && skep_backend::apply::applied_pods(state, wanted).values().any(|pods| pods.stack == wanted.name)
+        {
             return Err(forbidden(&format!("the stack {}, which has an admin's Kubernetes manifests", wanted.name)));
         }
         let scope = Scope::new(self, &wanted.name, state);
@@ -143,7 +145,7 @@ impl StackLimit {
         let check = |Change { name, wanted, .. }: &Change| match wanted {
             Object::Network(spec) => scope.network(name, spec),
             Object::File(kind, content) => scope.file_name(*kind, name).and(scope.own_labels(&content.labels)),
-            Object::Service { spec, .. } => scope.service(&spec.0),
+            Object::Service { spec, .. } => scope.service(spec),
             Object::Namespace(_) | Object::NoNamespace {} => Err(format!("the namespace {name}")),
             Object::Document(_) | Object::NoDocument => Err(format!("the document {name}")),
             Object::Stack(change) => crate::protection::check_limited(state, stack, change, self.approved.is_some()),
@@ -175,7 +177,7 @@ struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     fn new(limit: &'a StackLimit, stack: &'a str, state: &'a dyn ClusterState) -> Self {
-        let (services, networks, files) = (state.services(), state.networks(), observe::files(state));
+        let (services, networks, files) = (state.services(), state.networks(), skep_backend::apply::files(state));
         let other = |labels: &Labels| labels.get(STACK_LABEL).filter(|other| *other != stack).cloned();
         let of_services = services.iter().map(|service| &*service.spec.annotations.labels);
         let of_networks = networks.iter().map(|network| &network.spec.annotations);

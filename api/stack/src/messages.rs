@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
+use skep_backend::apply::{Accepted, Base64, FileContent};
 use skep_docker_json::credentials::Credentials;
+use skep_docker_json::plan::Report;
+use skep_docker_json::stack::WantedForm;
 use skep_manifest::Stack;
-use skep_plan::checkout::Checkout;
-use skep_plan::directives::Pull;
-use skep_plan::{FileWanted, How, Refusal, Report, Wanted};
-use skep_proto::model::Labels;
+use skep_proto::model::stack::plan::{How, Loss, Refusal};
+use skep_proto::model::stack::wanted::checkout::Checkout;
+use skep_proto::model::stack::wanted::directives::Pull;
+use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 
 use crate::Revision;
 use crate::files::{Need, Offers};
@@ -23,6 +24,7 @@ pub const CANCELLED: &str = "the apply was cancelled";
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Request {
+    #[serde(with = "WantedForm")]
     pub wanted: Wanted,
     /// The content of [`Wanted::files`], by position; `None` for those that must exist.
     pub contents: Vec<Option<FileContent>>,
@@ -52,7 +54,7 @@ pub struct Request {
     /// The files beside a Compose file.
     #[serde(skip_serializing_if = "Offers::is_empty")]
     pub offers: Offers,
-    /// The names of the [losses](skep_plan::Loss) that the user accepts.
+    /// The names of the [losses](Loss) that the user accepts.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted_losses: BTreeSet<String>,
     /// Of a restore: the one-offs that had completed when its data was saved.
@@ -114,31 +116,6 @@ fn needs_version_11(stack: &Stack) -> bool {
         || stack.checkout.as_ref().is_some_and(has_new_mounts)
 }
 
-/// A secret or config without its name.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct FileContent {
-    pub labels: Labels,
-    pub template_driver: Option<String>,
-    pub data: Base64,
-}
-
-/// Bytes that are text in JSON.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Base64(pub Vec<u8>);
-
-impl Serialize for Base64 {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&BASE64_STANDARD.encode(&self.0))
-    }
-}
-
-impl<'de> Deserialize<'de> for Base64 {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
-        bytes.map(Self).map_err(|_| serde::de::Error::custom("the content is not base64"))
-    }
-}
-
 /// Which digests are looked up, as with `docker stack deploy --resolve-image`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -158,7 +135,7 @@ pub struct Answer {
     pub text: String,
     /// If there are any, nothing is changed.
     pub refusals: Vec<Refusal>,
-    pub allowances: skep_plan::LackingAllowances,
+    pub allowances: skep_proto::model::stack::plan::LackingAllowances,
     /// What the refusals of an [unattended](Request::unattended) apply come to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<skep_proto::model::follow::Cause>,
@@ -178,19 +155,12 @@ pub struct Answer {
     pub needs: BTreeMap<String, Need>,
 }
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Accepted {
-    /// The number of the release that it has begun; `None` if there is nothing to do.
-    pub apply: Option<u64>,
-    /// The release to watch: that of the apply, or an open one of the same files. A daemon of 0.4.0 has none.
-    pub release: Option<u64>,
-    /// The revision that the stack has afterwards.
-    pub revision: u64,
-    /// That revision exists, and is marked as failed.
-    pub is_retry: bool,
-    /// Names of the services that must converge before the apply counts as a success.
-    pub awaited: BTreeSet<String>,
+impl Answer {
+    /// The losses to ask the user about, if nothing else stands in the way.
+    pub fn open_losses(&self) -> Vec<&Loss> {
+        let open = Vec::from_iter(self.plan.losses.iter().filter(|loss| self.refusals.contains(&loss.refusal())));
+        if open.len() == self.refusals.len() { open } else { Vec::new() }
+    }
 }
 
 /// How far the writes of a release are.

@@ -1,16 +1,16 @@
 //! Networks that Compose projects share: one from a plain `docker network create`, or one that two files declare.
 
 use skep_backend::EngineError;
+use skep_backend::apply::Remarks;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_plan::{Refusal, Wanted};
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::LocalNetwork;
 use skep_proto::model::network::{IpamConfig, Subnet};
+use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Annotations, NetworkSpec};
 use skep_proto::text::listed;
-
-use crate::decide::Remarks;
 
 /// Uses a network of another stack that has the `name` of one of the files, as Compose does.
 pub fn share(wanted: &mut Wanted, remarks: &mut Remarks, state: &dyn ClusterState) {

@@ -6,13 +6,12 @@ use futures_util::{StreamExt, stream};
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::image_pins::{LocalImage, can_be_pinned};
-use skep_plan::Wanted;
 use skep_proto::model::Service;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::image_transfer::LocalImages;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::reference::{full_image, without_digest};
 
-use crate::revisions::History;
 use crate::{Request, ResolveImage, Revision, credentials, pulls};
 
 /// Requests to registries at a time.
@@ -120,7 +119,7 @@ fn earlier_pins(
         return pins;
     }
     // The plan refuses a history that cannot be read.
-    let revisions = History::of(state, &wanted.name).unwrap_or_default().revisions;
+    let revisions = crate::revisions::history(state, &wanted.name).unwrap_or_default().revisions;
     let good = Vec::from_iter(revisions.iter().filter(|revision| !revision.failed).map(Revision::pinned));
     for name in absent {
         let Some(spec) = good.iter().rev().find_map(|stack| stack.services.get(name)) else { continue };

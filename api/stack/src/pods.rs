@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use skep_backend::apply::applied_pods;
 use skep_backend::state::ClusterState;
 use skep_manifest::kube::known::{Model, PresentPods, StackContext};
-use skep_plan::Wanted;
 use skep_proto::labels::{DOCUMENT_LABEL, IMAGE_LABEL};
-use skep_proto::model::document::Kind;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
-use skep_proto::model::{ContainerSpec, Document, NetworkSpec, Service};
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::{ContainerSpec, Service};
 
 /// How long the planner of the Kubernetes API may take to include applied pods. It needs a fraction of a second.
 pub const INCLUSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,14 +20,14 @@ pub const NOT_INCLUDED: &str = "it is being deleted, or one of its documents can
 
 pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
     let own = state.services().into_iter().filter(|service| service.spec.annotations.is_of(stack));
-    let has_host_relays = skep_operations::pod_network::is_supported(state, Feature::HostRelays);
+    let has_host_relays = skep_backend::pod_network::is_supported(state, Feature::HostRelays);
     let services: BTreeMap<_, _> =
         own.map(|one| (one.spec.annotations.name.clone(), present(state, &one, has_host_relays))).collect();
     // A node of an earlier release that joins later must not turn pods back.
     let is_supported = state.nodes().iter().all(|node| node.supports(Feature::AppliedPods))
-        || seen(state, &Wanted { name: stack.to_owned(), ..Wanted::default() }).values().next().is_some();
+        || applied_pods(state, &Wanted { name: stack.to_owned(), ..Wanted::default() }).values().next().is_some();
     StackContext {
-        subnet: is_supported.then(|| skep_operations::pod_network::subnet(state)).flatten(),
+        subnet: is_supported.then(|| skep_backend::pod_network::subnet(state)).flatten(),
         has_host_relays,
         services,
     }
@@ -47,33 +47,6 @@ fn present(state: &dyn ClusterState, service: &Service, has_host_relays: bool) -
     let images =
         |container: &ContainerSpec| [Some(container.image.clone()), container.labels.get(IMAGE_LABEL).cloned()];
     PresentPods { model, images: task.containers.iter().flat_map(images).flatten().collect() }
-}
-
-/// See [`skep_plan::Observed::namespaces`]. One that cannot be read counts as missing, and is written again.
-pub fn seen(state: &dyn ClusterState, wanted: &Wanted) -> BTreeMap<String, AppliedPods> {
-    let all = state.documents(&Kind::Applied.prefix());
-    let all = all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.read::<AppliedPods>().ok()?)));
-    let is_wanted = |name: &String| wanted.namespaces.as_ref().is_some_and(|all| all.contains_key(name));
-    all.filter(|(name, pods)| pods.stack == wanted.name || is_wanted(name)).collect()
-}
-
-/// Warnings for the Services of the files whose names kubectl has too.
-pub fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
-    let all = wanted.namespaces.iter().flatten();
-    let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
-    let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());
-    let warning = |(namespace, name)| {
-        format!("the Service {name} has no effect while kubectl has one: kubectl delete service {name} -n {namespace}")
-    };
-    hidden.map(warning).collect()
-}
-
-/// What the planner of the Kubernetes API creates before it includes the first pods.
-pub fn missing_network(state: &dyn ClusterState) -> Option<NetworkSpec> {
-    if state.networks().iter().any(|network| network.spec.annotations.name == POD_NETWORK) {
-        return None;
-    }
-    Some(skep_manifest::kube::shared_network(skep_operations::pod_network::subnet(state)?))
 }
 
 /// Whether nodes are sent the policies of the pods that were last applied to a namespace.

@@ -6,12 +6,12 @@ use futures_util::{StreamExt, stream};
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
 use skep_operations::image_pins::can_be_pinned;
-use skep_plan::directives::Pull;
-use skep_plan::{Refusal, Wanted};
 use skep_proto::model::container::RegistryAuth;
+use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::directives::Pull;
 use skep_proto::model::{ContainerSpec, Service, Timestamp};
-use skep_proto::reference::full_image;
-use skep_proto::reference::without_digest;
+use skep_proto::reference::{full_image, without_digest};
 
 use crate::{Request, StackError};
 

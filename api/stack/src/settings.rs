@@ -45,7 +45,7 @@ pub struct Settings {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Values {
-    pub variables: skep_plan::sources::Variables,
+    pub variables: skep_proto::model::stack::wanted::sources::Variables,
     /// The base domain; empty without one.
     pub domain: String,
 }
@@ -60,8 +60,11 @@ pub(crate) fn values(state: &dyn ClusterState, stack: &str) -> Result<Values, St
 ///
 /// # Errors
 /// When the stack's document or its history cannot be read.
-pub fn variables(state: &dyn ClusterState, stack: &str) -> Result<skep_plan::sources::Variables, StackError> {
-    let history = crate::revisions::History::of(state, stack)?;
+pub fn variables(
+    state: &dyn ClusterState,
+    stack: &str,
+) -> Result<skep_proto::model::stack::wanted::sources::Variables, StackError> {
+    let history = crate::revisions::history(state, stack)?;
     let sources = history.last().and_then(|last| last.wanted.sources.as_deref());
     let mut all = sources.map(skep_manifest::sources::variables).unwrap_or_default();
     all.extend(values(state, stack)?.variables);

@@ -4,37 +4,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use skep_backend::apply::{Change, Object, Remarks};
 use skep_backend::control::Resolve;
 use skep_backend::stacks::Step;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane, Documents};
-use skep_docker_json::as_json::AsJson;
-use skep_docker_json::spec::network::show_cluster;
 use skep_io::task::boxed;
 use skep_io::thread::Workers;
-use skep_manifest::export::{Export, Exported};
+use skep_manifest::export::Exported;
 use skep_manifest::kube::known::StackContext;
-use skep_manifest::{compose, kube};
 use skep_operations::{Backend, Surveys};
-use skep_plan::Wanted;
 use skep_proto::labels::FAILED_LABEL;
-use skep_proto::model::Dialect;
-use skep_proto::model::NodeId;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Release, State};
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::{self, Stack};
+use skep_proto::model::{Dialect, NodeId};
 
-use crate::change::{Change, Object};
-use crate::decide::{self, Decision, Remarks};
+use crate::decide::{self, Decision};
 use crate::pins::OpenImages;
 use crate::release::{self, ReleaseStatus, StoredRelease};
-use crate::revisions::{self, History};
 use crate::storage::Resolver;
 use crate::transactions::Transactions;
 use crate::unattended::Shortfall;
 use crate::{
     Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, earlier, files,
-    kept_images, networks, observe,
+    kept_images, networks,
 };
 
 /// Services whose images are looked up at a time.
@@ -137,7 +132,6 @@ impl Stacks {
         }
         warnings.append(&mut remarks.warnings);
         let takeover = self.take_over(&mut request.wanted, &mut remarks).await?;
-        let now = self.documents.state().now();
         let is_compose = request.wanted.has(Dialect::Compose);
         if is_compose
             && !request.how.force
@@ -153,7 +147,7 @@ impl Stacks {
                 if !request.dry_run && release::is_changing(state, stack) {
                     return Err(StackError::Conflict(stack.clone()));
                 }
-                let decision = decide::decide(&request, remarks, state, now)?;
+                let decision = decide::decide(&request, remarks, state)?;
                 if let (Some(limit), Some(apply)) = (&limit, &decision.apply) {
                     limit.check_changes(stack, &apply.changes, state)?;
                 }
@@ -181,7 +175,7 @@ impl Stacks {
         }
         let mut services = apply.changes.iter().filter_map(Change::service);
         answer.warnings.extend(services.find_map(|spec| skep_backend::gateway::terms(spec, &*self.documents.state())));
-        apply.release.describe(&answer, author);
+        release::describe(&mut apply.release.release, &answer, author);
         let packed = self.compute(move |state| {
             kept_images::record(&mut apply, state);
             Ok(Transactions::of(apply, state))
@@ -225,12 +219,15 @@ impl Stacks {
             bridges = networks::adopt(backend, wanted, remarks, &*state).await.map_err(internal)?;
         }
         let (backend, containers) = (self.backend.clone(), remarks.takeover.clone());
-        Ok(async move { [networks::remove(backend.clone(), bridges).await, containers.run(backend).await].concat() })
+        Ok(async move {
+            [networks::remove(backend.clone(), bridges).await, crate::takeover::stop(containers, backend).await]
+                .concat()
+        })
     }
 
     /// Refuses a rollback whose images are gone. This node may be the only one that has those of an apply, and never
     /// run a task with them, so it learns here that a stack uses them.
-    async fn check_images(&self, request: &Request) -> Vec<skep_plan::Refusal> {
+    async fn check_images(&self, request: &Request) -> Vec<skep_proto::model::stack::plan::Refusal> {
         let Some(backend) = &self.backend else { return Vec::new() };
         // A limited token may name any image, but must not have those of others removed.
         let state = self.documents.state();
@@ -250,7 +247,7 @@ impl Stacks {
         for Change { name, wanted, .. } in changes {
             if let Object::Service { spec, replaces, .. } = wanted {
                 let changed = replaces.is_some().then_some(name.as_str());
-                searches.push(backend.pin_images(&mut spec.0, changed, Resolve::Changed));
+                searches.push(backend.pin_images(spec, changed, Resolve::Changed));
             }
         }
         let mut warnings = stream::iter(searches).buffered(PARALLEL_PINS).concat().await;
@@ -333,7 +330,7 @@ impl Stacks {
     /// The complete revisions, oldest first.
     pub async fn revisions(&self, stack: &str) -> Result<Vec<Revision>, StackError> {
         let stack = stack.to_owned();
-        self.compute(move |state| Ok(History::of(state, &stack)?.revisions)).await
+        self.compute(move |state| Ok(crate::revisions::history(state, &stack)?.revisions)).await
     }
 
     /// What the cluster adds to the stack's Compose files.
@@ -356,7 +353,7 @@ impl Stacks {
     /// Records what a client of 0.4.0 has seen of a revision. The verdict on its release overrides that.
     pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
         let control = self.control.as_ref().ok_or(ControlError::NotManager)?;
-        let config = control.config(&revisions::config_name(stack, revision, 1)).await?;
+        let config = control.config(&stack::revision::config_name(stack, revision, 1)).await?;
         let mut spec = config.spec.clone();
         spec.annotations.labels.insert(FAILED_LABEL.to_owned(), has_failed.to_string());
         Ok(control.update_config(&config.id.to_string(), config.meta.version, spec).await?)
@@ -364,41 +361,8 @@ impl Stacks {
 
     /// Writes what the cluster has of a stack as a file. Applying it changes nothing.
     pub async fn export(&self, stack: &str, format: ExportFormat) -> Result<Exported, StackError> {
-        let wanted = Wanted { name: stack.to_owned(), ..Wanted::default() };
-        self.compute(move |state| {
-            let (stack, observed) = (&wanted.name, observe::observe(state, &wanted, &[], &History::default()));
-            if observed.services.is_empty() {
-                return Err(StackError::NotFound(format!("nothing found in stack: {stack}")));
-            }
-            let mut services = observed.services;
-            if format == ExportFormat::Kube {
-                services.values_mut().for_each(|seen| seen.spec.storage = None);
-            }
-            let networks = state.networks().into_iter().filter(|found| found.spec.annotations.is_of(stack));
-            let mut from = Export {
-                stack,
-                services: services.into_iter().map(|(name, seen)| (name, seen.spec.to_json())).collect(),
-                networks: networks
-                    .map(|found| (found.spec.annotations.name.clone(), serde_json::json!(show_cluster(&found, &[]))))
-                    .collect(),
-                ..Export::default()
-            };
-            let exported = match format {
-                ExportFormat::Compose => {
-                    compose::export::export(&from).map(|text| Exported { text, warnings: Vec::new() })
-                }
-                ExportFormat::Kube => {
-                    from.files = observe::exported_files(state, stack);
-                    from.objects =
-                        History::of(state, stack)?.last().map(|last| last.wanted.objects.clone()).unwrap_or_default();
-                    from.cluster = crate::pods::context(state, stack);
-                    kube::export::export(&from)
-                }
-            };
-            exported
-                .map_err(|problems| StackError::Invalid(format!("the stack {stack} cannot be exported\n{problems}")))
-        })
-        .await
+        let stack = stack.to_owned();
+        self.compute(move |state| crate::export::of(state, &stack, format)).await
     }
 
     /// Runs `work` on the current state and on a thread of its own: large stacks take seconds.

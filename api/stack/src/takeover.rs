@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use skep_backend::apply::Takeover;
 use skep_backend::release::{Earlier, Replaced};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, Surveys};
-use skep_plan::Refusal;
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::survey::{FoundContainer, StorageOrder, SurveyQuery};
@@ -24,52 +24,26 @@ const STOP_AGAIN: Duration = Duration::from_secs(15);
 /// A silent node must not keep the containers of the others from starting.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The containers of `docker compose up` that an apply stops. They are not removed, so that there is a way back.
-#[derive(Debug, Clone, Default)]
-pub struct Takeover(pub BTreeMap<NodeId, Vec<FoundContainer>>);
+/// The published ports on which the containers accept connections.
+pub async fn listening(takeover: &Takeover, nodes: &dyn Surveys) -> BTreeSet<u16> {
+    let all = || takeover.0.values().flatten();
+    let query = SurveyQuery { listening: all().map(|found| found.id.clone()).collect(), ..SurveyQuery::default() };
+    let surveys = nodes.survey(takeover.0.keys().copied().collect(), &query).await;
+    let open = BTreeMap::from_iter(surveys.into_values().flat_map(|survey| survey.listening));
+    let ports = all().flat_map(|found| found.published.iter().map(|ports| (open.get(&found.id), ports)));
+    ports.filter(|(open, (_, own))| open.is_some_and(|open| open.contains(own))).map(|(_, (port, _))| *port).collect()
+}
 
-impl Takeover {
-    /// For a token that has no rights over plain containers.
-    pub fn refusals(&self, stack: &str) -> impl Iterator<Item = Refusal> {
-        self.0.values().flatten().map(move |FoundContainer { name, service, .. }| Refusal {
-            about: format!("{stack}_{}", service.as_deref().unwrap_or_default()),
-            message: format!("only an admin's apply takes over the container {name}: run `docker compose down` first"),
-        })
-    }
-
-    /// What an undo starts again.
-    pub fn replaced(self) -> impl Iterator<Item = Replaced> {
-        let all = self.0.into_iter().flat_map(|(node, containers)| containers.into_iter().map(move |one| (node, one)));
-        all.filter(|(_, found)| found.is_running).map(|(node, found)| Replaced {
-            name: found.name.clone(),
-            earlier: Earlier::Container { node, found: Box::new(found) },
-        })
-    }
-
-    /// The published ports on which the containers accept connections.
-    pub async fn listening(&self, nodes: &dyn Surveys) -> BTreeSet<u16> {
-        let all = || self.0.values().flatten();
-        let query = SurveyQuery { listening: all().map(|found| found.id.clone()).collect(), ..SurveyQuery::default() };
-        let surveys = nodes.survey(self.0.keys().copied().collect(), &query).await;
-        let open = BTreeMap::from_iter(surveys.into_values().flat_map(|survey| survey.listening));
-        let ports = all().flat_map(|found| found.published.iter().map(|ports| (open.get(&found.id), ports)));
-        ports
-            .filter(|(open, (_, own))| open.is_some_and(|open| open.contains(own)))
-            .map(|(_, (port, _))| *port)
-            .collect()
-    }
-
-    /// Returns warnings.
-    pub async fn run(self, backend: Option<Backend>) -> Vec<String> {
-        let Some(backend) = &backend else { return Vec::new() };
-        let stop = |(node, containers): (NodeId, Vec<FoundContainer>)| async move {
-            let (stop, names): (_, Vec<_>) = containers.into_iter().map(|found| (found.id, found.name)).unzip();
-            let error =
-                backend.remote.order_storage(node, &StorageOrder { stop, ..StorageOrder::default() }).await.err()?;
-            Some(format!("cannot stop {} ({error}); tasks wait for their storage: apply again", names.join(", ")))
-        };
-        join_all(self.0.into_iter().map(stop)).await.into_iter().flatten().collect()
-    }
+/// Stops the containers. Returns warnings.
+pub async fn stop(takeover: Takeover, backend: Option<Backend>) -> Vec<String> {
+    let Some(backend) = &backend else { return Vec::new() };
+    let stop = |(node, containers): (NodeId, Vec<FoundContainer>)| async move {
+        let (stop, names): (_, Vec<_>) = containers.into_iter().map(|found| (found.id, found.name)).unzip();
+        let error =
+            backend.remote.order_storage(node, &StorageOrder { stop, ..StorageOrder::default() }).await.err()?;
+        Some(format!("cannot stop {} ({error}); tasks wait for their storage: apply again", names.join(", ")))
+    };
+    join_all(takeover.0.into_iter().map(stop)).await.into_iter().flatten().collect()
 }
 
 /// The part of a release that the leader's planner cannot do, since plain containers are not in the store. It repeats a

@@ -4,19 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::ControlError;
+use skep_backend::apply::{History, Remarks, Takeover};
 use skep_backend::stacks::{Action, Draft, StackPlanner, Step};
 use skep_backend::state::ClusterState;
 use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
-use skep_plan::{How, Prune};
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Service, TaskState};
 
-use crate::decide::{Decision, Remarks, decide};
+use crate::decide::{Decision, decide};
 use crate::release::StoredRelease;
-use crate::revisions::History;
-use crate::takeover::Takeover;
 use crate::transactions::Transactions;
 use crate::{Answer, Releases, Request, Revision, StackError};
 
@@ -96,12 +95,12 @@ impl Cluster {
     }
 
     pub fn history(&self) -> History {
-        History::of(&*self.state(), self.stack).unwrap()
+        crate::revisions::history(&*self.state(), self.stack).unwrap()
     }
 
     pub fn decide(&mut self, request: &Request) -> Decision {
         let (state, takeover) = (self.state(), std::mem::take(&mut self.takeover));
-        decide(request, Remarks { takeover, ..Remarks::default() }, &*state, state.now()).unwrap()
+        decide(request, Remarks { takeover, ..Remarks::default() }, &*state).unwrap()
     }
 
     /// An apply that is decided, and not written yet.

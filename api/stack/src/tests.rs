@@ -1,3 +1,9 @@
+mod admission;
+mod environments;
+mod extensions;
+mod one_offs;
+mod variables;
+
 use serde_json::json;
 use skep_backend::stacks::Step;
 use skep_proto::model::document::Kind;
@@ -195,10 +201,7 @@ fn files_that_were_read_before_the_last_revision_are_refused() {
     let mut cluster = Cluster::new();
     let early = cluster.request(&file(&["a"], "x:1", "one"));
     cluster.apply(&file(&["b"], "x:1", "one"));
-    assert!(matches!(
-        decide(&early, Default::default(), &*cluster.state(), cluster.world.now),
-        Err(StackError::Conflict(_))
-    ));
+    assert!(matches!(decide(&early, Default::default(), &*cluster.state()), Err(StackError::Conflict(_))));
 }
 
 #[test]
@@ -361,10 +364,11 @@ fn the_plan_and_the_store_agree_on_whether_tasks_are_replaced() {
         let mut cluster = Cluster::new();
         cluster.apply(&file(before));
         let (request, version) = (cluster.request(&file(after)), cluster.service("demo_web").spec_version);
-        let observed = crate::observe::observe(&*cluster.state(), &request.wanted, &[], &cluster.history());
-        let steps = skep_plan::plan(&request.wanted, &observed, request.how).steps;
-        let is_planned =
-            steps.iter().any(|step| matches!(step, skep_plan::Step::ChangeService { replaces_tasks: true, .. }));
+        let decision = cluster.state().decide_apply(&request.proposal(), cluster.history(), Default::default());
+        let steps = decision.unwrap().plan.steps;
+        let is_planned = steps.iter().any(|step| {
+            matches!(step, skep_proto::model::stack::plan::Step::ChangeService { replaces_tasks: true, .. })
+        });
         cluster.run(request);
         let is_stored = cluster.service("demo_web").spec_version != version;
         assert_eq!([is_planned, is_stored], [is_replaced; 2], "{after}");

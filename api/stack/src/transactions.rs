@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use skep_backend::apply::{Apply, Change, NewRelease, Object};
 use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, Documents};
@@ -16,9 +17,6 @@ use skep_proto::model::stack::release::{Release, State};
 use skep_proto::model::{FileKind, ServiceSpec, Version};
 use skep_wire::convert::encode;
 
-use crate::change::{Change, Object};
-use crate::decide::Apply;
-use crate::release::begin::NewRelease;
 use crate::release::{self, Beginnings, StoredRelease};
 use crate::stacks::internal;
 use crate::{StackError, earlier, pods, revisions};
@@ -56,7 +54,7 @@ pub struct Transaction {
 impl Transactions {
     pub fn of(Apply { release, revision, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
         let NewRelease { stack, release, replaced, seen, is_first } = release;
-        let configs = revision.iter().flat_map(revisions::pack);
+        let configs = revision.into_iter().flat_map(revisions::pack);
         let mut all =
             Vec::from_iter(configs.map(|(name, part)| Change::new(name, Object::File(FileKind::Config, part))));
         let prefix = Kind::Undo.path(&stack, &format!("{}.", release.number));
@@ -230,7 +228,7 @@ fn size(change: &Change, state: &dyn ClusterState) -> usize {
         Some(of_spec(&service.spec) + service.previous.as_ref().map_or(0, |previous| of_spec(&previous.spec)))
     };
     512 + match &change.wanted {
-        Object::Service { spec, .. } => of_spec(&spec.0) + present().unwrap_or(0),
+        Object::Service { spec, .. } => of_spec(spec) + present().unwrap_or(0),
         Object::NoService(_) => present().unwrap_or(0),
         Object::File(_, content) => content.data.0.len(),
         Object::Document(content) => content.0.len(),

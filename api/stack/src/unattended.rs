@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_plan::Refusal;
-use skep_plan::directives::Pull;
 use skep_proto::model::follow::Cause;
 use skep_proto::model::sent_files;
+use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::rights::Rights;
+use skep_proto::model::stack::wanted::directives::Pull;
 use skep_proto::reference::{full_image, without_digest};
 
 use crate::{Answer, Request, StackError, credentials};
@@ -131,8 +131,7 @@ mod tests {
         let cluster = Cluster::new();
         let outcome = |unattended| {
             let request = Request { unattended, ..cluster.request("services: {a: {image: x}}") };
-            let Decision { mut answer, .. } =
-                decide(&request, Default::default(), &*cluster.state(), cluster.world.now).unwrap();
+            let Decision { mut answer, .. } = decide(&request, Default::default(), &*cluster.state()).unwrap();
             Shortfall::new(&request, vec!["it stays encrypted".into()]).add_to(&mut answer);
             (answer.warnings.len(), answer.refusals.len(), answer.cause, answer.accepted.is_none())
         };

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use skep_backend::release::with_network_names;
+use skep_backend::state::ClusterState;
 use skep_docker_json::fields::{self, Fields};
-use skep_plan::{ServiceSeen, Wanted};
 use skep_proto::model::ServiceSpec;
+use skep_proto::model::stack::wanted::Wanted;
 
 /// The paths of the fields in which two specs differ.
 pub fn paths(one: &ServiceSpec, other: &ServiceSpec) -> impl Iterator<Item = Vec<String>> + use<> {
@@ -34,15 +36,16 @@ pub fn blend(whole: &mut Wanted, before: &Wanted) {
     }
 }
 
-/// For [`skep_plan::Observed::unsettled`].
-pub fn specs(last: &Wanted, seen: &BTreeMap<String, ServiceSeen>) -> BTreeMap<String, ServiceSpec> {
+/// For [`History::unsettled`](skep_backend::apply::History::unsettled).
+pub fn specs(last: &Wanted, state: &dyn ClusterState) -> BTreeMap<String, ServiceSpec> {
     let of_service = |name: &String| {
-        let (paths, wanted, seen) =
-            (&last.unsettled[name], Fields::of(last.services.get(name)?), &seen.get(name)?.spec);
-        let mut fields = wanted.diff(&Fields::of(seen));
+        let present = state.service_named(name).filter(|found| found.spec.annotations.is_of(&last.name))?;
+        let (paths, wanted) = (&last.unsettled[name], Fields::of(last.services.get(name)?));
+        let seen = with_network_names(&present.spec, state);
+        let mut fields = wanted.diff(&Fields::of(&seen));
         fields.retain(|field| paths.iter().any(|path| path.starts_with(&field.path) || field.path.starts_with(path)));
         // If the fields do not fit together, no difference counts as a manual change.
-        Some((name.clone(), wanted.with(&fields).spec().unwrap_or_else(|_| seen.clone())))
+        Some((name.clone(), wanted.with(&fields).spec().unwrap_or(seen)))
     };
     last.unsettled.keys().filter_map(of_service).collect()
 }

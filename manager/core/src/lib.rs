@@ -5,6 +5,7 @@
 
 pub mod admission;
 pub mod allocator;
+pub mod apply;
 pub mod assignments;
 pub mod autoscale;
 pub mod cron;

@@ -1,21 +1,26 @@
 //! Versions of the store as APIs see them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_cluster::admission::{Review, Trial};
+use skep_cluster::apply::{Decision, Facts, History, Proposal, Remarks, Resolved};
 use skep_cluster::release::{ReadReplaced, ReleaseStatus, StoredRelease};
 use skep_cluster::stacks::Action;
 use skep_cluster::state::{
     ClusterState, CrowdedMember, DocumentChange, GroupFit, HeldMember, ServiceGroup, TaskCounts, TasksRevision,
 };
+use skep_proto::model::document::Unreadable;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId,
     SecretSpec, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId, Timestamp,
 };
 
 use crate::admission::review::review;
+use crate::apply;
 use crate::orchestrator::in_place;
 use crate::placement::eviction::{MustMove, must_move};
 use crate::placement::filter::{suits, takes_tasks};
@@ -97,6 +102,27 @@ impl ClusterState for View {
 
     fn rollout(&self, service: &Service, now: Timestamp) -> skep_cluster::state::Rollout {
         crate::orchestrator::rollout::of(&self.0, service, now)
+    }
+
+    fn resolve_storage(&self, proposal: &Proposal<'_>, history: &History, facts: &Facts) -> Resolved {
+        apply::storage::resolve(proposal.wanted, history.last_wanted(), self, facts, proposal.how)
+    }
+
+    fn new_images(&self, proposal: &Proposal<'_>, history: &History) -> BTreeMap<String, String> {
+        apply::new_images(proposal, history, self)
+    }
+
+    fn decide_apply(
+        &self,
+        proposal: &Proposal<'_>,
+        history: History,
+        remarks: Remarks,
+    ) -> Result<Decision, Unreadable> {
+        apply::decide(proposal, history, remarks, self)
+    }
+
+    fn completed_one_offs(&self, wanted: &Wanted) -> BTreeSet<String> {
+        apply::one_offs::completed_of(wanted, self)
     }
 
     fn plan_releases(&self, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>) {

@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use control::{ControlError, ControlPlane, Documents, Swarm};
 pub use engine::{Engine, EngineError};
 pub use remote::{RemoteEngines, RemoteError};
-pub use skep_cluster::{admission, exposure, namespace_objects, ownership, release, stack_storage};
+pub use skep_cluster::{admission, apply, exposure, namespace_objects, ownership, pod_network, release, stack_storage};
 
 /// A connection in both directions, each of which can be closed alone.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

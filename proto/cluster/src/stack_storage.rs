@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::NodeId;
-use skep_proto::model::document::Kind;
+use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::storage::{StackStorage, Storage};
 
 use crate::state::ClusterState;
 
@@ -20,4 +21,21 @@ pub fn other_owners(state: &dyn ClusterState, volumes: &[String], own: NodeId) -
         is_elsewhere.then(|| (volume.clone(), record.owner_name.clone()))
     };
     volumes.iter().filter_map(owner).collect()
+}
+
+/// The storage of all other stacks, also of removed ones.
+pub fn of_others(state: &dyn ClusterState, stack: &str) -> Vec<Storage> {
+    let documents = state.documents(&Kind::Stack.prefix());
+    // A document that cannot be read is a finding, and must not block other stacks.
+    let stacks = documents.iter().filter_map(|document| document.read::<Stack>().ok());
+    stacks.filter(|other| other.name != stack).flat_map(|other| other.storage.entries).collect()
+}
+
+/// What is stored, and what the services have now. So a stack of an earlier release needs no conversion.
+pub fn known(state: &dyn ClusterState, stack: &str) -> Result<StackStorage, Unreadable> {
+    let mut storage = state.stack(stack)?.storage;
+    let services = state.services();
+    let specs = services.iter().map(|service| &service.spec);
+    storage.record(specs.filter(|spec| spec.storage.is_some() && spec.annotations.is_of(stack)));
+    Ok(storage)
 }

@@ -1,5 +1,6 @@
 //! The cluster's state as one consistent version.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::previews::{self, Preview, Previews};
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::status::Rejections;
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, DocumentId, Network, NetworkId, Node, NodeId, Secret, SecretId, Service,
@@ -17,6 +19,7 @@ use skep_proto::model::{
 };
 
 use crate::admission::{Review, Trial};
+use crate::apply::{Decision, Facts, History, Proposal, Remarks, Resolved};
 use crate::release::{ReadReplaced, ReleaseStatus, StoredRelease};
 use crate::stacks::Action;
 
@@ -53,6 +56,19 @@ pub trait ClusterState: Send + Sync + 'static {
     fn task_counts(&self, service: ServiceId) -> TaskCounts;
     /// How far the tasks of a service's spec in force have come.
     fn rollout(&self, service: &Service, now: Timestamp) -> Rollout;
+    /// Decides what the mounts of a Compose file become, and where its services run. Without the facts that the result
+    /// asks for, it is provisional.
+    fn resolve_storage(&self, proposal: &Proposal<'_>, history: &History, facts: &Facts) -> Resolved;
+    /// The images of the services of Compose files whose tasks the proposal creates or replaces, by service.
+    fn new_images(&self, proposal: &Proposal<'_>, history: &History) -> BTreeMap<String, String>;
+    /// Plans an apply, tries it on a copy, and returns what is to be written.
+    ///
+    /// # Errors
+    /// If the stack's document cannot be read.
+    fn decide_apply(&self, proposal: &Proposal<'_>, history: History, remarks: Remarks)
+    -> Result<Decision, Unreadable>;
+    /// The services of a stack that run once for each change, and have completed.
+    fn completed_one_offs(&self, wanted: &Wanted) -> BTreeSet<String>;
     /// The leader's next steps for the releases of a stack, and when to look again.
     fn plan_releases(&self, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>);
     fn release_status(&self, release: &StoredRelease, now: Timestamp) -> ReleaseStatus;

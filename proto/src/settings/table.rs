@@ -202,7 +202,7 @@ table! {
     BEFORE_BACKUP_LABEL = "skep.backup.before", [Service, PodTemplate], COMMAND, "", Stack,
         "Runs in the container before a backup of its volume";
     AFTER_BACKUP_LABEL = "skep.backup.after", [Service, PodTemplate], COMMAND, "", Stack,
-        "Runs in the container after a backup, even if the backup has failed";
+        "Runs in the container once a backup has copied its volume, and also if the backup has failed";
     DUMP_LABEL = "skep.backup.dump", [Service, PodTemplate], COMMAND, "", Stack,
         "Runs in the container before a backup, and its output is saved with the backup";
     HOOK_TIMEOUT_LABEL = "skep.backup.timeout", [Service, PodTemplate], millis(1000, DAY), "5m", Stack,

@@ -10,9 +10,12 @@ mod seeds;
 mod settings;
 mod status;
 
+use skep_core::apply::plan::{Observed, plan};
+use skep_docker_json::plan::Shown;
 use skep_engine::history::fuzz as log_archive;
 use skep_kubernetes::fuzz as kubernetes;
 use skep_manager::raft::log::fuzz as raft_log;
+use skep_proto::model::stack::plan::How;
 
 /// One parser.
 pub struct Target {
@@ -25,9 +28,9 @@ pub struct Target {
 
 pub const TARGETS: &[Target] = &[
     Target { name: "dockerfile", check: skep_dockerfile::exercise, seeds: seeds::dockerfile },
-    Target { name: "compose", check: skep_manifest::fuzz::file, seeds: seeds::compose },
+    Target { name: "compose", check: planned, seeds: seeds::compose },
     Target { name: "interpolation", check: skep_manifest::fuzz::interpolation, seeds: seeds::interpolation },
-    Target { name: "manifest", check: skep_manifest::fuzz::file, seeds: seeds::manifest },
+    Target { name: "manifest", check: planned, seeds: seeds::manifest },
     Target { name: "objects", check: skep_manifest::fuzz::objects, seeds: seeds::objects },
     Target { name: "template", check: skep_proto::template::fuzz, seeds: seeds::template },
     Target { name: "protobuf", check: kubernetes::protobuf, seeds: seeds::protobuf },
@@ -52,6 +55,12 @@ pub const TARGETS: &[Target] = &[
 
 fn mirror(input: &[u8]) {
     skep_mirror::fuzz::check(input, tempfile::tempdir().expect("there is a temporary directory").path());
+}
+
+/// Reads a Compose file or Kubernetes manifests, and plans the stack.
+fn planned(bytes: &[u8]) {
+    let Some(wanted) = skep_manifest::fuzz::file(bytes) else { return };
+    drop(Shown(&plan(&wanted, &Observed::default(), How::default())).to_string());
 }
 
 #[cfg(test)]

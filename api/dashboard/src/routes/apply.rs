@@ -14,8 +14,8 @@ use skep_manifest::reader::{Isolated, STANDARD_INPUT};
 use skep_manifest::stack::StackService;
 use skep_manifest::{Input, Options, Stack};
 use skep_operations::Backend;
-use skep_plan::{How, Prune, Refusal};
 use skep_proto::model::role::Role;
+use skep_proto::model::stack::plan::{How, Prune, Refusal};
 use skep_stack::settings::Values;
 use skep_stack::{Request, StackError, Stacks};
 

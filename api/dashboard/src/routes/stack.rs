@@ -14,9 +14,9 @@ use maud::PreEscaped;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::Audience;
 use skep_operations::Backend;
-use skep_plan::{How, Prune};
 use skep_proto::model::history::HistoryQuery;
 use skep_proto::model::role::Role;
+use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::{Timestamp, Version};
 use skep_stack::{Request, StackError, Stacks, is_stack_name, previews, settings};
 

@@ -3,12 +3,12 @@
 use skep_core::world::sample::Sample;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::testing::overview_of;
-use skep_plan::Wanted;
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::gateway::{CertificateStatus, RouteStatus};
 use skep_proto::model::history::{Failure, Failures, Line, LoadHistory, LoadSeries, Origin};
 use skep_proto::model::stack::previews::Settings;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::standby::StandbyStatus;
 use skep_proto::model::status::Reason;
 use skep_proto::model::storage::{StorageReport, StoredImage, StoredVolume};

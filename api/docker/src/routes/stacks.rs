@@ -9,13 +9,14 @@ use axum::routing::{delete, get, post};
 use axum::{Extension, Json, Router};
 use http::StatusCode;
 use serde::Deserialize;
+use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::stack::release::Release;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::sealed::{self, Recipient};
 use skep_stack::settings::Values;
 use skep_stack::{
-    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, Revision, RevisionResult,
-    StackContext, StackLimit, Stacks,
+    Amendment, Answer, ExportFormat, Exported, MAX_REQUEST_BYTES, Progress, Request, RevisionResult, StackContext,
+    StackLimit, Stacks,
 };
 
 use crate::error::ApiError;
@@ -94,8 +95,8 @@ async fn revisions(
     app: App,
     Path(name): Path<String>,
     Query(query): Query<RevisionsQuery>,
-) -> Result<Json<Vec<Revision>>, ApiError> {
-    let mut all = Stacks::new(app.backend)?.revisions(&name).await?;
+) -> Result<Json<Vec<RevisionJson>>, ApiError> {
+    let mut all = Vec::from_iter(Stacks::new(app.backend)?.revisions(&name).await?.into_iter().map(RevisionJson));
     Ok(Json(if query.last.0 { all.pop().into_iter().collect() } else { all }))
 }
 

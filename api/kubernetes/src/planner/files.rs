@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use skep_manifest::stack::{Content, DeclaredFile};
-use skep_plan::version_of;
 pub use skep_proto::labels::CONTENT_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::secret::{EMPTY_LABEL, SecretData};
+use skep_proto::model::stack::wanted::version_of;
 use skep_proto::model::{
     Annotations, ConfigId, ConfigSpec, FileKind, Labels, SecretId, SecretSpec, ServiceSpec, route,
 };

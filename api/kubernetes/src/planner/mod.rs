@@ -30,18 +30,17 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use files::CONTENT_LABEL;
+use plan::NETWORK_LABEL;
 use skep_backend::ControlError;
 use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
-use skep_plan::version_of;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
-use skep_proto::model::stack::points::Points;
-use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
-
-use files::CONTENT_LABEL;
-use plan::NETWORK_LABEL;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::points::Points;
+use skep_proto::model::stack::wanted::version_of;
+use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
 
 pub use applied::Applied;
 pub use inputs::{HELM_RELEASE, Inputs, read_shared};

@@ -2,10 +2,10 @@
 
 use ipnet::Ipv4Net;
 use skep_backend::stacks::Step;
-use skep_manifest::kube::shared_network;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::document::Kind;
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
+use skep_proto::model::kube::namespace::shared_network;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
 use skep_proto::model::{Document, Labels};
 

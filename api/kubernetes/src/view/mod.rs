@@ -99,7 +99,7 @@ impl World {
 
     /// A worker that is down takes no pods.
     pub fn nodes_support(&self, feature: Feature) -> bool {
-        skep_operations::pod_network::is_supported(&*self.0, feature)
+        skep_backend::pod_network::is_supported(&*self.0, feature)
     }
 
     pub fn managers_support(&self, feature: Feature) -> bool {

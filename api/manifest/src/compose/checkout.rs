@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
-use skep_plan::checkout::{Checkout, ClientPath, ServiceMounts};
 use skep_proto::model::container::Mount;
+use skep_proto::model::stack::wanted::checkout::{Checkout, ClientPath, ServiceMounts};
 
 use crate::Problems;
 use crate::decode::texts;

@@ -1,9 +1,12 @@
 //! Files that were written for one host, under `skep apply` and under `stack deploy`.
 
 use serde_json::{Value, json};
+use skep_core::apply::plan::{Observed, plan};
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::fields::canonical;
-use skep_plan::{How, Observed, Plan, Prune, Step, Wanted, plan};
+use skep_docker_json::plan::Shown;
+use skep_proto::model::stack::plan::{How, Plan, Prune, Step};
+use skep_proto::model::stack::wanted::Wanted;
 
 use super::export::export;
 use crate::export::Export;
@@ -48,7 +51,7 @@ fn applied(wanted: &Wanted, observed: Observed) -> Observed {
 fn written(plan: &Plan) -> Value {
     match &plan.steps[..] {
         [.., Step::MakeService { spec, .. } | Step::ChangeService { spec, .. }] => spec.to_json(),
-        _ => panic!("{plan}"),
+        _ => panic!("{plan:?}"),
     }
 }
 
@@ -80,7 +83,7 @@ fn an_export_has_them_too() {
     let services = observed.services.iter().map(|(name, seen)| (name.clone(), seen.spec.to_json())).collect();
     let text =
         export(&Export { stack: "demo", services, networks: first.networks.to_json(), ..Export::default() }).unwrap();
-    assert_eq!(plan(&wanted(&text), &observed, PRUNE).to_string(), "stack demo: no changes\n", "{text}");
+    assert_eq!(Shown(&plan(&wanted(&text), &observed, PRUNE)).to_string(), "stack demo: no changes\n", "{text}");
 }
 
 #[test]
@@ -130,7 +133,10 @@ fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
     let condition = |plan: &Plan| written(plan)["TaskTemplate"]["RestartPolicy"]["Condition"].clone();
     let first = wanted("services: {a: {image: x}}");
     assert_eq!(condition(&plan(&first, &Observed::default(), PRUNE)), "on-failure");
-    assert_eq!(plan(&first, &applied(&first, Observed::default()), PRUNE).to_string(), "stack demo: no changes\n");
+    assert_eq!(
+        Shown(&plan(&first, &applied(&first, Observed::default()), PRUNE)).to_string(),
+        "stack demo: no changes\n"
+    );
     let earlier = applied(&Wanted { directives: Default::default(), ..first.clone() }, Observed::default());
     assert!(plan(&first, &earlier, PRUNE).is_empty());
     assert_eq!(condition(&plan(&wanted("services: {a: {image: x, scale: 2}}"), &earlier, PRUNE)), Value::Null);
@@ -154,7 +160,7 @@ fn life_cycle(plan: &Plan) -> (bool, String) {
 fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
     let first = wanted("services: {a: {image: x}}");
     let earlier = current(applied(&first, Observed::default()));
-    assert_eq!(plan(&first, &earlier, PRUNE).to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&plan(&first, &earlier, PRUNE)).to_string(), "stack demo: no changes\n");
     for (file, is_in_place, condition) in [
         ("services: {a: {image: y}}", false, "on-failure"),
         ("services: {a: {image: y, restart: always}}", false, "any"),
@@ -165,7 +171,7 @@ fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
         assert_eq!(life_cycle(&plan(&wanted(file), &earlier, PRUNE)), (is_in_place, condition.into()), "{file}");
     }
     let asked = wanted("services: {a: {image: x}}\nx-life-cycle: compose");
-    assert!(plan(&asked, &earlier, PRUNE).to_string().contains("service demo_a gets Compose's life cycle"));
+    assert!(Shown(&plan(&asked, &earlier, PRUNE)).to_string().contains("service demo_a gets Compose's life cycle"));
     let converted = applied(&asked, earlier);
     assert!(
         plan(&asked, &current(converted.clone()), PRUNE).is_empty()
@@ -177,7 +183,7 @@ fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
 fn a_new_stack_has_the_life_cycle_of_compose_unless_its_file_asks() {
     let first = wanted("services: {a: {image: x}}");
     let later = current(applied(&first, current(Observed::default())));
-    assert_eq!(plan(&first, &later, PRUNE).to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&plan(&first, &later, PRUNE)).to_string(), "stack demo: no changes\n");
     for (file, is_in_place, condition) in [
         ("services: {a: {image: x, scale: 2}}", true, "none"),
         ("services: {a: {image: x, restart: always}}", true, "any"),
@@ -194,7 +200,7 @@ fn a_new_stack_has_the_life_cycle_of_compose_unless_its_file_asks() {
 #[test]
 fn a_service_with_a_route_or_a_port_is_restarted_and_the_plan_names_the_others_once() {
     let file = |keys: &str| wanted(&format!("services: {{a: {{{keys}}}}}"));
-    let is_noted = |plan: &Plan| plan.to_string().contains("a crash ends demo_a");
+    let is_noted = |plan: &Plan| Shown(plan).to_string().contains("a crash ends demo_a");
     for (keys, condition, has_note) in [
         ("image: x, x-route: a.test", "any", false),
         ("image: x, ports: ['80:80']", "on-failure", false),
@@ -211,7 +217,10 @@ fn a_service_with_a_route_or_a_port_is_restarted_and_the_plan_names_the_others_o
     let mut earlier = current(applied(&file("image: x, x-route: a.test"), current(Observed::default())));
     let policy = earlier.services.get_mut("demo_a").unwrap().spec.task.restart.get_or_insert_default();
     policy.condition = skep_proto::model::task::RestartCondition::None;
-    assert_eq!(plan(&file("image: x, x-route: a.test"), &earlier, PRUNE).to_string(), "stack demo: no changes\n");
+    assert_eq!(
+        Shown(&plan(&file("image: x, x-route: a.test"), &earlier, PRUNE)).to_string(),
+        "stack demo: no changes\n"
+    );
     assert_eq!(life_cycle(&plan(&file("image: y, x-route: a.test"), &earlier, PRUNE)), (true, "any".into()));
 }
 
@@ -238,14 +247,14 @@ fn a_plan_shows_routes_guards_and_schedules_and_no_variable() {
         )
     };
     let first = plan(&wanted(&text("hunter1")), &Observed::default(), PRUNE);
-    for shown in [first.to_string(), serde_json::to_string(&first.report()).unwrap()] {
+    for shown in [Shown(&first).to_string(), serde_json::to_string(&Shown(&first).report()).unwrap()] {
         assert!(["a.example", "10.0.0.0/8", "@daily"].iter().all(|word| shown.contains(word)), "{shown}");
     }
     let mut observed = applied(&wanted(&text("hunter1")), Observed::default());
     let change = plan(&wanted(&text("hunter2")), &observed, PRUNE);
     observed.services.get_mut("demo_a").unwrap().spec.task.containers[0].env = vec!["A=hunter3".into()];
     for plan in [change, plan(&wanted(&text("hunter1")), &observed, PRUNE)] {
-        let shown = format!("{plan}{}", serde_json::to_string(&plan.report()).unwrap());
+        let shown = format!("{}{}", Shown(&plan), serde_json::to_string(&Shown(&plan).report()).unwrap());
         assert!(shown.contains("variable A: (hidden)") && !shown.contains("hunter"), "{shown}");
     }
 }

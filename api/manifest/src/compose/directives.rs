@@ -1,6 +1,6 @@
 //! Reads what a Compose file says about the apply itself: profiles, pulls, and life cycles.
 
-use skep_plan::directives::{Directives, LifeCycle, Pull};
+use skep_proto::model::stack::wanted::directives::{Directives, LifeCycle, Pull};
 use skep_proto::units::parse_duration;
 
 use super::service::service_name;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 
-use skep_plan::sources::Environment;
 use skep_proto::labels::{CONTAINER_NAME_LABEL, ROUTE_LABEL, STACK_LABEL};
 use skep_proto::model::container::{Mount, MountKind, VolumeOptions};
 use skep_proto::model::mount_source::is_system_path;
 use skep_proto::model::route::{ServiceRoutes, Tls, read_host};
 use skep_proto::model::stack::storage::slug;
+use skep_proto::model::stack::wanted::sources::Environment;
 use skep_proto::model::{Labels, ServiceSpec};
 
 use super::addresses;

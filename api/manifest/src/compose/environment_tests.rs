@@ -1,8 +1,9 @@
 //! Environments, stored variables, and routes without a host.
 
 use proptest::prelude::*;
-use skep_plan::Wanted;
-use skep_plan::sources::Environment;
+use skep_docker_json::stack::WantedJson;
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::sources::Environment;
 
 use crate::fake::{self, FakeDisk};
 use crate::sources::read_again;
@@ -53,12 +54,12 @@ fn an_environment_has_nothing_of_production() {
         ("demo-staging", vec!["demo-staging.apps.test:8000".into(), redirect.into()])
     );
     let wanted = Wanted::from(&stack);
-    let specs = serde_json::to_string(&Wanted { sources: None, checkout: None, ..wanted.clone() }).unwrap();
+    let specs = serde_json::to_string(&WantedJson(Wanted { sources: None, checkout: None, ..wanted.clone() })).unwrap();
     for shared in ["shop-data", "/srv/dumps", "PublishedPort", "traefik", "example.com", "container-name"] {
         assert!(!specs.contains(shared), "{shared}: {specs}");
     }
     assert!(specs.contains("/etc/localtime") && wanted.external_networks.is_empty());
-    assert!(!serde_json::to_string(&wanted).unwrap().contains("of-production"));
+    assert!(!serde_json::to_string(&WantedJson(wanted.clone())).unwrap().contains("of-production"));
     assert_eq!(stack.parts.files[0].content.as_ref().unwrap().0, b"own");
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use skep_plan::sources::Environment;
+use skep_proto::model::stack::wanted::sources::Environment;
 use skep_proto::text::listed;
 
 use super::interpolate::{Interpolation, Variables};

@@ -4,9 +4,11 @@
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use skep_core::apply::plan::{NetworkSeen, Observed, ServiceSeen, plan};
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::requests;
-use skep_plan::{How, NetworkSeen, Observed, ServiceSeen, Wanted, plan};
+use skep_proto::model::stack::plan::How;
+use skep_proto::model::stack::wanted::Wanted;
 
 use crate::compose::export::export;
 use crate::export::Export;
@@ -100,7 +102,16 @@ fn each_stack_can_be_planned() {
     for name in STACKS {
         let wanted = Wanted::from(&read(name));
         let first = plan(&wanted, &Observed::default(), How::default());
-        assert!(first.refusals.is_empty() && !first.is_empty(), "{name}: {first}");
+        assert!(first.refusals.is_empty() && !first.is_empty(), "{name}: {first:?}");
+    }
+}
+
+/// The dashboard's applies are never written as JSON, and their networks are compared with those of a stored revision.
+#[test]
+fn a_revision_stores_the_networks_of_a_stack_whole() {
+    for name in STACKS {
+        let networks = Wanted::from(&read(name)).networks;
+        assert_eq!(AsJson::from_json(networks.to_json()), Ok(networks), "{name}");
     }
 }
 
@@ -131,7 +142,7 @@ fn an_exported_stack_applies_to_no_changes() {
             ..Observed::default()
         };
         let plan = plan(&Wanted::from(&again), &observed, How::default());
-        assert!(plan.is_empty() && plan.notes.is_empty(), "{name}: {plan}\n{text}");
+        assert!(plan.is_empty() && plan.notes.is_empty(), "{name}: {plan:?}\n{text}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use skep_plan::variables::{Part, VariableUse};
+use skep_proto::model::stack::wanted::variables::{Part, VariableUse};
 
 use super::dotenv;
 use super::interpolate::Variables;

@@ -1,10 +1,14 @@
 //! Manifests under `skep apply`, for a cluster whose nodes all run the second model of pods.
 
 use serde_json::{Value, json};
+use skep_core::apply::plan::{Observed, plan, remembered};
 use skep_docker_json::as_json::AsJson;
-use skep_plan::{How, Observed, Plan, Prune, Step, Wanted, plan, remembered};
+use skep_docker_json::plan::Shown;
+use skep_docker_json::stack::WantedJson;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{POD_NETWORK, PolicyPeer};
+use skep_proto::model::stack::plan::{How, Plan, Prune, Step};
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{FileKind, ServiceSpec};
 
 use super::known::{ClusterContext, Model, PresentPods, StackContext};
@@ -141,7 +145,7 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
 #[test]
 fn values_of_secrets_are_neither_in_the_spec_nor_in_the_revision() {
     let stack = read(SHOP, &StackContext::of_any_cluster(), &[]);
-    let stored = serde_json::to_string(&Wanted::from(&stack)).unwrap();
+    let stored = serde_json::to_string(&WantedJson(Wanted::from(&stack))).unwrap();
     assert!(!stored.contains("4711") && !stored.contains("hunter2"), "{stored}");
     let container = &stack.parts.services[0].spec.task.containers[0];
     let secrets = Vec::from_iter(container.secrets.iter().map(|secret| &*secret.name));
@@ -154,8 +158,8 @@ fn values_of_secrets_are_neither_in_the_spec_nor_in_the_revision() {
 fn a_policy_or_a_service_takes_effect_without_a_workload() {
     for (position, line) in [(2, "Service web: (none)"), (3, "NetworkPolicy: (none)")] {
         let alone = read(SHOP.split("---").nth(position).unwrap(), &StackContext::of_any_cluster(), &[]);
-        let plan = apply(&alone, Observed::default(), &[]).0.to_string();
-        assert!(plan.contains("+ create namespace demo") && plan.contains(line), "{plan}");
+        let plan = Shown(&apply(&alone, Observed::default(), &[]).0).to_string();
+        assert!(plan.contains("+ create namespace demo") && plan.contains(line), "{plan:?}");
     }
 }
 
@@ -167,7 +171,7 @@ fn a_prune_leaves_the_workloads_of_kubectl() {
     other.spec.annotations.labels.insert(skep_proto::labels::DOCUMENT_LABEL.into(), "1".into());
     observed.services.insert("demo_other".into(), other);
     let plan = plan(&Wanted::from(&stack), &observed, How { force: false, prune: Prune::Labelled });
-    assert_eq!(plan.to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&plan).to_string(), "stack demo: no changes\n");
 }
 
 #[test]
@@ -176,14 +180,14 @@ fn the_plan_shows_services_and_policies_and_no_value_of_a_variable() {
     let (first, observed) = apply(&read(SHOP, &cluster, &[]), Observed::default(), &[]);
     let lines = "+ create namespace demo\n    Service web: (none) -> port 80:http of app=web\n    \
                  NetworkPolicy: (none) -> one for all pods\n+ create service demo_web\n";
-    assert!(first.to_string().contains(lines), "{first}");
+    assert!(Shown(&first).to_string().contains(lines), "{first:?}");
     let policy = &observed.namespaces["demo"].policies[0];
     let PolicyPeer::Pods { namespaces, .. } = &policy.ingress.as_ref().unwrap()[0].peers[0] else { panic!() };
     assert_eq!(namespaces.as_ref().unwrap().requirements[0].values, ["demo"]);
     assert!(apply(&read(SHOP, &cluster, &[]), observed.clone(), &[]).0.is_empty());
 
     let (changed, _) = apply(&read(&SHOP.replace("value: first", "value: second"), &cluster, &[]), observed, &[]);
-    let shown = format!("{changed}{}", json!(changed.report()));
+    let shown = format!("{}{}", Shown(&changed), json!(Shown(&changed).report()));
     assert!(shown.contains("~ change service demo_web") && !shown.contains("second"), "{shown}");
 }
 
@@ -209,10 +213,10 @@ fn pods_of_an_earlier_release_stay_until_they_are_replaced_anyway() {
     let (_, observed) = apply(&read(&earlier, &StackContext::default(), &[]), Observed::default(), &[]);
     let cluster = with_web(Model::First);
     let (again, _) = apply(&read(&earlier, &cluster, &[]), observed.clone(), &[]);
-    assert_eq!(again.to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&again).to_string(), "stack demo: no changes\n");
 
     let (guarded, _) = apply(&read(&plain, &cluster, &[]), observed.clone(), &[]);
-    assert!(matches!(&guarded.steps[..], [Step::SetNamespace { .. }]), "{guarded}");
+    assert!(matches!(&guarded.steps[..], [Step::SetNamespace { .. }]), "{guarded:?}");
     for replaced in [earlier.replace("nginx:1", "nginx:2"), SHOP.to_owned()] {
         let task = web(&apply(&read(&replaced, &cluster, &[]), observed.clone(), &[]).1).task;
         // Pods that have not changed yet cannot reach the shared network.
@@ -240,7 +244,7 @@ fn an_export_has_the_policies_and_changes_nothing() {
     let (_, observed) = apply(&stack, Observed::default(), &[]);
     let stack = read(&SHOP.replace("one", "two"), &StackContext::of_any_cluster(), &[]);
     let (_, observed) = apply(&stack, observed, &["demo_site.index.html"]);
-    let exported = |seen: &skep_plan::FileSeen| {
+    let exported = |seen: &skep_core::apply::plan::FileSeen| {
         let file = stack.parts.files.iter().find(|file| Some(&file.name) == seen.same_as.as_ref())?;
         let content = file.content.clone().filter(|_| file.kind == FileKind::Config);
         Some((
@@ -262,7 +266,7 @@ fn an_export_has_the_policies_and_changes_nothing() {
     }
     assert!(!text.contains("skep.spec") && !text.contains("4711"), "{text}");
     let (again, _) = apply(&read_as("export.yml", &text, &from.cluster, &from.objects), observed, &[]);
-    assert_eq!(again.to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&again).to_string(), "stack demo: no changes\n");
 }
 
 /// The number of warnings about `text` that contain `part`.

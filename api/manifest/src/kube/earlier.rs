@@ -16,13 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use serde_json::{Map, Value, json};
-use skep_plan::object::{Key, Object, namespace_of};
-use skep_proto::model::FileKind;
-use skep_proto::model::ServiceSpec;
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::stack::wanted::object::{Key, Object, namespace_of};
+use skep_proto::model::{FileKind, ServiceSpec};
 
-use super::build::{self};
+use super::build;
 use super::extension::{DEFAULTS, FILES};
 use super::known::{ClusterContext, Model};
 use super::meta::DEFAULT;

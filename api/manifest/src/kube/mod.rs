@@ -54,7 +54,6 @@ pub use claim::{generation as claim_generation, volume as claim_volume};
 pub use class::PROVISIONER;
 pub use extension::NAME as NAME_ANNOTATION;
 pub use ingress::{IngressGuard, is_served_class};
-pub use network::shared_network;
 pub use pod::ROOTS as ROOTS_CONFIG_MAP;
 pub use pod::name_prefix as pod_prefix;
 pub use pod::quantity::parse as parse_quantity;

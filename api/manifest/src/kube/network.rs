@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::Ipv4Net;
 use skep_proto::model::container::Driver;
-use skep_proto::model::kube::namespace::{POD_NETWORK, halves};
-use skep_proto::model::network::IpamConfig;
+use skep_proto::model::kube::namespace::{POD_NETWORK, shared_network};
 use skep_proto::model::task::NetworkAttachmentSpec;
 use skep_proto::model::{Annotations, NetworkSpec};
 
@@ -123,17 +122,6 @@ impl Networks {
             self.used.insert(POD_NETWORK.to_owned(), shared_network(subnet));
         }
         NetworkAttachmentSpec { target: POD_NETWORK.into(), ..NetworkAttachmentSpec::default() }
-    }
-}
-
-/// The network that all pods share.
-pub fn shared_network(subnet: Ipv4Net) -> NetworkSpec {
-    let range = halves(subnet).map(|(pods, _)| pods.into());
-    NetworkSpec {
-        annotations: Annotations { name: POD_NETWORK.to_owned(), labels: BTreeMap::new() },
-        driver: Driver { name: "overlay".into(), options: BTreeMap::new() },
-        ipam: vec![IpamConfig { subnet: Some(subnet.into()), range, ..IpamConfig::default() }],
-        ..NetworkSpec::default()
     }
 }
 

@@ -5,10 +5,13 @@ mod several_files;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skep_core::apply::plan::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen, plan, remembered};
 use skep_core::world::sample::Sample;
 use skep_docker_json::as_json::AsJson;
-use skep_plan::*;
+use skep_docker_json::plan::Shown;
 use skep_proto::labels::{DOCUMENT_LABEL, OBJECT_LABEL};
+use skep_proto::model::stack::plan::{How, Plan, Prune, Refusal, Step};
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::task::Platform;
 use skep_proto::model::{FileKind, Node, NodeRole, ServiceMode};
 
@@ -69,13 +72,13 @@ fn a_first_apply_creates_and_a_second_does_nothing() {
     let wanted = wanted(TWO);
     let first = plan(&wanted, &Observed::default(), PRUNE);
     assert_eq!(
-        first.to_string(),
+        Shown(&first).to_string(),
         "+ create network demo_default\n+ create service demo_db\n    image: mysql:8\n    tasks: 1\n\
          + create service demo_web\n    image: nginx\n    tasks: 2\nstack demo: 3 to create\n"
     );
     let observed = carried_out(&first, &wanted, Observed::default());
     let second = plan(&wanted, &observed, PRUNE);
-    assert_eq!(second.to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&second).to_string(), "stack demo: no changes\n");
 }
 
 #[test]
@@ -84,7 +87,7 @@ fn a_change_lists_each_field() {
     let new = wanted(
         "services: {web: {image: 'nginx:2', deploy: {replicas: 3}}, db: {image: mysql:8, environment: {B: 1}}}\n",
     );
-    let text = plan(&new, &observed, PRUNE).to_string();
+    let text = Shown(&plan(&new, &observed, PRUNE)).to_string();
     let expected = "~ change service demo_db\n    variable A: (hidden) -> (none)\n    variable B: (none) -> (hidden)\n\
         ~ change service demo_web\n    replicas: 2 -> 3\n    image: nginx:latest -> nginx:2\n\
         stack demo: 2 to change\n";
@@ -119,7 +122,7 @@ fn changes_outside_of_the_files_are_kept_and_reported_until_forced() {
     spec.task.force_update = 7;
     let nothing = plan(&same, &observed, PRUNE);
     assert_eq!(
-        nothing.to_string(),
+        Shown(&nothing).to_string(),
         "! service demo_web was changed outside of the files and keeps the change; --force undoes it:\n    replicas: 5, the files say 2\nstack demo: no changes\n"
     );
     let image = wanted(
@@ -137,7 +140,10 @@ fn changes_outside_of_the_files_are_kept_and_reported_until_forced() {
     assert_eq!(spec.to_json()["Mode"]["Replicated"]["Replicas"], 2);
     assert!(back.drift.is_empty());
     let scaled = wanted(&TWO.replace("replicas: 2", "replicas: 3"));
-    assert!(plan(&scaled, &observed, PRUNE).to_string().contains("replicas: 5 -> 3"), "the files changed later");
+    assert!(
+        Shown(&plan(&scaled, &observed, PRUNE)).to_string().contains("replicas: 5 -> 3"),
+        "the files changed later"
+    );
 }
 
 #[test]
@@ -159,7 +165,10 @@ fn a_stack_of_another_client_can_be_applied() {
 
     let (_, observed) = applied("services: {web: {image: nginx, platform: linux/amd64}}\n");
     let change = plan(&wanted("services: {web: {image: nginx}}\n"), &observed, PRUNE);
-    assert!(change.to_string().contains("placement.platforms"), "what the files had goes with them: {change}");
+    assert!(
+        Shown(&change).to_string().contains("placement.platforms"),
+        "what the files had goes with them: {change:?}"
+    );
 }
 
 #[test]
@@ -173,7 +182,7 @@ fn changed_content_creates_a_config_and_keeps_the_old_one_while_a_revision_needs
     let second = wanted(&text("b"));
     let rolled = plan(&second, &observed, PRUNE);
     assert_eq!(
-        rolled.to_string(),
+        Shown(&rolled).to_string(),
         "+ create config demo_conf-2\n~ change service demo_web\n    config /conf: demo_conf -> demo_conf-2\nstack demo: 1 to create, 1 to change\n"
     );
     let mut observed = carried_out(&rolled, &second, observed);
@@ -183,7 +192,7 @@ fn changed_content_creates_a_config_and_keeps_the_old_one_while_a_revision_needs
     observed.files[0].same_as = Some("demo_conf".into());
     observed.files[1].same_as = None;
     let back = plan(&wanted(&text("a")), &observed, How::default());
-    assert!(back.to_string().contains("config /conf: demo_conf-2 -> demo_conf\n"), "{back}");
+    assert!(Shown(&back).to_string().contains("config /conf: demo_conf-2 -> demo_conf\n"), "{back:?}");
 }
 
 #[test]
@@ -204,8 +213,8 @@ fn a_new_service_is_described() {
     let plan = plan(&wanted(text), &observed, PRUNE);
     let expected = "+ create service demo_web\n    image: nginx\n    tasks: 1\n    port 8080 of every node -> 80/tcp\n    port 53 of the task's node -> 53/udp\n\
         \x20   mount /data: /project/data of w1 or w2, created if it is missing\n    mount /v: volume demo_v, read-only\n    nodes: node.role==worker (w1 and w2)\n";
-    assert!(plan.to_string().contains(expected), "{plan}");
-    let shown = json!(plan.report());
+    assert!(Shown(&plan).to_string().contains(expected), "{plan:?}");
+    let shown = json!(Shown(&plan).report());
     let service = &shown["changes"][1];
     assert_eq!(service["nodes"], json!(["w1", "w2"]));
     assert!(
@@ -234,7 +243,7 @@ fn a_stack_of_another_client_keeps_its_tasks() {
     // After an apply, the field belongs to the files.
     observed.lacks_folder.clear();
     observed.last = Some(wanted("services: {web: {image: x, volumes: ['/srv:/srv']}}\n"));
-    assert!(plan(&same, &observed, PRUNE).to_string().contains("aliases"));
+    assert!(Shown(&plan(&same, &observed, PRUNE)).to_string().contains("aliases"));
 }
 
 #[test]
@@ -249,7 +258,7 @@ fn a_release_that_the_cluster_rolled_back_is_tried_again_and_manual_changes_stay
         .rolled_back
         .insert("demo_web".into(), [&good, &bad].map(|stack| stack.services["demo_web"].clone()).into());
     let again = plan(&bad, &observed, PRUNE);
-    let [Step::ChangeService { spec, .. }] = again.steps.as_slice() else { panic!("{again}") };
+    let [Step::ChangeService { spec, .. }] = again.steps.as_slice() else { panic!("{again:?}") };
     assert_eq!(spec.to_json()["TaskTemplate"]["ContainerSpec"]["Image"], "x:2");
     assert_eq!(spec.to_json()["Mode"]["Replicated"]["Replicas"], 5);
 }
@@ -281,7 +290,7 @@ fn a_pull_policy_of_never_is_set_exported_and_removed() {
     let plain = wanted("services: {web: {image: x}}\n");
     let after = carried_out(&plan(&plain, &observed, PRUNE), &plain, observed);
     assert_eq!(after.services["demo_web"].spec.task.containers[0].pod, None);
-    assert_eq!(plan(&plain, &after, PRUNE).to_string(), "stack demo: no changes\n");
+    assert_eq!(Shown(&plan(&plain, &after, PRUNE)).to_string(), "stack demo: no changes\n");
 }
 
 #[test]
@@ -313,11 +322,11 @@ const DATABASE: &str = "services: {db: {image: x, volumes: ['data:/v'], deploy: 
 #[test]
 fn a_change_of_backups_and_standbys_restarts_nothing() {
     let protected = DATABASE.replace("data: {}", "data: {labels: {skep.backup: '@daily', skep.standby: 2}}");
-    let created = plan(&wanted(&protected), &Observed::default(), PRUNE).to_string();
+    let created = Shown(&plan(&wanted(&protected), &Observed::default(), PRUNE)).to_string();
     assert!(created.contains("mount /v: volume demo_data, backups at @daily, 2 standbys\n"), "{created}");
     let (_, observed) = applied(DATABASE);
     assert_eq!(
-        plan(&wanted(&protected), &observed, PRUNE).to_string(),
+        Shown(&plan(&wanted(&protected), &observed, PRUNE)).to_string(),
         "~ change service demo_db\n    volume at /v, label skep.backup: (none) -> @daily\n    \
          volume at /v, label skep.standby: (none) -> 2\n\
          note: service demo_db: only the backups or standbys of its volumes change; no task is restarted\n\
@@ -336,7 +345,7 @@ fn a_claim_that_several_containers_mount_changes_its_backups_without_a_restart()
     );
     let protected = wanted(&pod.replace("{name: d}", "{name: d, annotations: {skep.standby: '1'}}"));
     let changed = plan(&protected, &applied(&pod).1, PRUNE);
-    assert!(changed.to_string().contains("no task is restarted"), "{changed}");
+    assert!(Shown(&changed).to_string().contains("no task is restarted"), "{changed:?}");
 }
 
 #[test]
@@ -364,7 +373,7 @@ fn a_constraint_that_moves_a_volume_says_so() {
 fn a_mount_that_is_added_or_of_another_type_takes_one_line() {
     let (_, observed) = applied("services: {db: {image: x, volumes: ['/srv:/a']}}\n");
     let new = wanted("services: {db: {image: x, volumes: ['a:/a', 'b:/b']}}\nvolumes: {a: {}, b: {}}\n");
-    let text = plan(&new, &observed, PRUNE).to_string();
+    let text = Shown(&plan(&new, &observed, PRUNE)).to_string();
     let expected = "    mount /a: bind /srv -> volume demo_a\n    mount /b: (none) -> volume demo_b\n";
     assert!(text.contains(expected) && !text.contains("Mounts."), "{text}");
 }

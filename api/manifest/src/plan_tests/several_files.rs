@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use skep_docker_json::stack::WantedJson;
+use skep_proto::model::stack::wanted::version_of;
+
 use super::*;
 use crate::fake::{self, FakeDisk};
 use crate::stack::Content;
@@ -39,9 +42,9 @@ impl Cluster {
         }
         self.observed = carried_out(&plan, &wanted, std::mem::take(&mut self.observed));
         // Revisions are stored as JSON.
-        let kept = serde_json::to_string(&whole).expect("it can be written");
+        let kept = serde_json::to_string(&WantedJson(whole.clone())).expect("it can be written");
         assert!(!kept.contains("sesame"), "no revision has the content of a Secret: {kept}");
-        self.observed.last = Some(serde_json::from_str(&kept).expect("it can be read again"));
+        self.observed.last = Some(serde_json::from_str::<WantedJson>(&kept).expect("it can be read again").0);
         self.observed.held.extend(whole.references());
         Ok(plan)
     }
@@ -67,13 +70,13 @@ fn manifests_applied_one_after_the_other_are_kept() {
     cluster.apply("api.yml", &deployment("api", "}]"));
     let second = cluster.apply("web.yml", &deployment("web", "}]"));
     assert_eq!(cluster.services(), ["demo_api", "demo_web"]);
-    assert!(second.notes[0].contains("demo_api is not in the files and is left alone"), "{second}");
+    assert!(second.notes[0].contains("demo_api is not in the files and is left alone"), "{second:?}");
     assert!(cluster.apply("api.yml", &deployment("api", "}]")).is_empty(), "each is known by its file");
     // Only objects that left the given file are removed.
     let other = cluster.apply("api.yml", &deployment("api2", "}]"));
-    assert_eq!(cluster.services(), ["demo_api2", "demo_web"], "{other}");
+    assert_eq!(cluster.services(), ["demo_api2", "demo_web"], "{other:?}");
     let pruned = cluster.try_apply("web.yml", &deployment("web", "}]"), Prune::Labelled).unwrap();
-    assert_eq!(cluster.services(), ["demo_web"], "{pruned}");
+    assert_eq!(cluster.services(), ["demo_web"], "{pruned:?}");
 }
 
 #[test]
@@ -82,14 +85,17 @@ fn objects_of_earlier_files_can_be_used() {
     cluster.apply("map.yml", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: site}\ndata: {greeting: hello}\n");
     let secret = "apiVersion: v1\nkind: Secret\nmetadata: {name: key}\nstringData: {word: sesame}\n";
     let sealed = cluster.apply("key.yml", secret);
-    assert!(sealed.to_string().contains("+ create secret demo_key.word"), "a later file may need it: {sealed}");
+    assert!(
+        Shown(&sealed).to_string().contains("+ create secret demo_key.word"),
+        "a later file may need it: {sealed:?}"
+    );
     cluster.apply(
         "claim.yml",
         "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: d}\nspec: {accessModes: [ReadWriteOnce]}\n",
     );
     let pod = ", env: [{name: G, valueFrom: {configMapKeyRef: {name: site, key: greeting}}}], volumeMounts: [{name: k, mountPath: /k}, {name: d, mountPath: /d}]}]\n      volumes: [{name: k, secret: {secretName: key}}, {name: d, persistentVolumeClaim: {claimName: d}}]";
     let made = cluster.apply("web.yml", &deployment("web", pod));
-    assert_eq!(made.steps.len(), 2, "the network and the service: {made}");
+    assert_eq!(made.steps.len(), 2, "the network and the service: {made:?}");
     let spec = &cluster.observed.services["demo_web"].spec.to_json()["TaskTemplate"]["ContainerSpec"];
     assert_eq!((&spec["Env"][0], &spec["Secrets"][0]["SecretName"]), (&"G=hello".into(), &"demo_key.word".into()));
     // Other files do not remove it.
@@ -107,7 +113,7 @@ fn a_service_selects_pods_of_another_file_and_changes_nothing_else() {
     last.task.containers[0].stop_signal = "SIGQUIT".into();
     let service = "apiVersion: v1\nkind: Service\nmetadata: {name: shop}\nspec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: http, nodePort: 30080}]}\n";
     let plan = cluster.apply("service.yml", service);
-    assert!(plan.to_string().starts_with("~ change service demo_web"), "{plan}");
+    assert!(Shown(&plan).to_string().starts_with("~ change service demo_web"), "{plan:?}");
     let spec = &cluster.observed.services["demo_web"].spec;
     assert!(spec.to_json()["TaskTemplate"]["Networks"].to_string().contains("\"shop\""), "{spec:?}");
     assert_eq!(spec.to_json()["EndpointSpec"]["Ports"][0]["PublishedPort"], 30080);
@@ -130,7 +136,7 @@ fn a_changed_config_map_is_rolled_out_to_pods_of_other_files() {
     for (text, name) in [("two", "demo_site.a-2"), ("three", "demo_site.a-3"), ("one", "demo_site.a")] {
         let plan = cluster.apply("map.yml", &map(text));
         let spec = &cluster.observed.services["demo_web"].spec.to_json()["TaskTemplate"]["ContainerSpec"];
-        assert_eq!(spec["Configs"][0]["ConfigName"], name, "{plan}");
+        assert_eq!(spec["Configs"][0]["ConfigName"], name, "{plan:?}");
     }
 }
 

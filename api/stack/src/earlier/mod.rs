@@ -3,6 +3,7 @@
 //!
 //! A leader of this release finishes those that it finds, and then removes them. Nothing else reads them.
 
+mod target;
 #[cfg(test)]
 mod tests;
 
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use skep_backend::apply::Object;
 use skep_backend::release::{ABANDONED_AFTER, StoredRelease};
 use skep_backend::stacks::{Action, Draft, Step};
 use skep_backend::state::ClusterState;
@@ -20,25 +21,13 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::release::{Cause, Failure, Release, State, Written};
 use skep_proto::model::{Document, Timestamp};
 
-use crate::change::{Change, Object};
+use self::target::Target;
 use crate::pods;
 
 /// Targets in one plan.
 const BATCH: usize = 64;
 /// How long the clients of earlier managers can read a record after its end.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
-
-#[derive(Serialize, Deserialize)]
-pub struct Target {
-    /// It waits for the targets of earlier phases.
-    phase: usize,
-    #[serde(flatten)]
-    pub change: Change,
-}
-
-impl Stored for Target {
-    const KIND: Kind = Kind::Target;
-}
 
 struct Record {
     number: u64,
@@ -125,7 +114,7 @@ impl Record {
             before.insert(change.name.clone());
             let failure = |why: &str| format!("{}: {why}", change.describe());
             let is_namespace = matches!(change.wanted, Object::Namespace(_));
-            match change.step(state).map_err(|why| failure(&why))? {
+            match change.step(state).map_err(|why| failure(&why.to_string()))? {
                 _ if waits => {}
                 Some(step) if is_namespace => actions.push(step.into()),
                 Some(step) => actions.push(Action { step, concerns: vec![document.id], consumes: vec![document.id] }),

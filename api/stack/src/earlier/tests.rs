@@ -1,8 +1,8 @@
+use skep_backend::apply::{Apply, Change};
 use skep_proto::model::FileKind;
 use skep_proto::model::secret::SecretData;
 
 use super::*;
-use crate::decide::Apply;
 use crate::revisions;
 use crate::testing::{Cluster, STACK};
 use crate::tests::{file, images, revisions};
@@ -10,7 +10,7 @@ use crate::tests::{file, images, revisions};
 /// Stores an apply as a manager of 0.5.0 does, without its attempt.
 fn store(cluster: &mut Cluster, text: &str, stage: ApplyStage) {
     let Apply { release, revision, mut changes, .. } = cluster.decide(&cluster.request(text)).apply.unwrap();
-    let configs = revisions::pack(&revision.unwrap()).into_iter();
+    let configs = revisions::pack(revision.unwrap()).into_iter();
     changes.extend(configs.map(|(name, part)| Change::new(name, Object::File(FileKind::Config, part))));
     let release = Release { number: release.release.number + 4, ..release.release };
     let record = ApplyRecord { stage, targets: changes.len(), ..ApplyRecord::default() };

@@ -7,7 +7,6 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::sent_files::{SentFiles, SentPart};
 
 use crate::StackError;
-use crate::revisions::History;
 
 #[derive(Debug, Default)]
 pub struct Known {
@@ -28,7 +27,7 @@ impl Known {
                 known.present.extend(mount.sent_files().map(|files| (key, files.clone())));
             }
         }
-        let history = History::of(state, stack)?;
+        let history = crate::revisions::history(state, stack)?;
         let specs = history.revisions.iter().rev().flat_map(|revision| revision.wanted.services.values());
         known.earlier = specs.flat_map(in_spec).flat_map(|(_, files)| files.parts).collect();
         // The source is all that this release has stored about it.

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use skep_plan::Wanted;
-use skep_plan::checkout::{Checkout, PathKind};
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::container::{Mount, MountKind};
 use skep_proto::model::sent_files::{SentFiles, SentPart};
 use skep_proto::model::service_storage::RelativeMount;
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::checkout::{Checkout, PathKind};
 
 use super::known::Known;
 

@@ -25,8 +25,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_backend::image_transfer::Archive;
 use skep_manifest::reader::is_stack_name;
 use skep_operations::{Backend, BackendError};
-use skep_plan::{Loss, Refusal};
 use skep_proto::model::sent_files::{Ask, SentFiles, is_image_of, repository};
+use skep_proto::model::stack::plan::{Loss, Refusal};
 
 use self::choose::{Chooser, Outcome, merge};
 use self::known::{Known, in_spec};

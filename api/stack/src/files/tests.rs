@@ -2,10 +2,10 @@ use std::sync::Mutex;
 
 use async_trait::async_trait;
 use serde_json::json;
-use skep_plan::checkout::{Checkout, ClientPath, PathKind};
 use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
 use skep_proto::model::sent_files::{Content, Entry, Listing, Sample, SentPart, Tracking, VolumeAnswer};
+use skep_proto::model::stack::wanted::checkout::{Checkout, ClientPath, PathKind};
 
 use super::*;
 use crate::testing::{Cluster, STACK};

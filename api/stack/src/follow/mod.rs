@@ -29,7 +29,6 @@ pub use runner::{Deployer, run};
 pub use source::{FollowOption, FollowRequest, MIN_INTERVAL, address};
 
 use crate::StackError;
-use crate::revisions::History;
 use crate::settings::{self, Settings};
 
 /// What the API shows of a followed stack. Viewers get the part that `skep_docker_json::visible` lists.
@@ -199,6 +198,6 @@ fn shown(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Following {
 /// See [`Following::replaced_by`].
 fn replaced_by(state: &dyn ClusterState, stack: &str, follow: &Follow) -> Option<u64> {
     let own = follow.released.as_ref()?.revision?;
-    let history = History::of(state, stack).ok()?;
+    let history = crate::revisions::history(state, stack).ok()?;
     history.revisions.iter().rfind(|one| !one.is_amendment).map(|last| last.number).filter(|last| *last > own)
 }

@@ -6,11 +6,11 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::stack::files::{FileCall, FileOperation, FileRoot};
 use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::{NodeId, NodeState};
+use skep_proto::path::below;
 use skep_proto::text::listed;
 
 use super::{known, reported};
 use crate::StackError;
-use crate::storage::below;
 
 #[derive(Debug, Clone, Deserialize)]
 pub struct FileName {

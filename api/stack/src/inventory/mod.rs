@@ -3,20 +3,18 @@
 mod files;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
+use skep_backend::stack_storage::{known, of_others};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, documents};
-use skep_plan::Wanted;
-use skep_proto::model::document::Kind;
-use skep_proto::model::stack::storage::{Origin, StackStorage, Storage, StorageKind};
+use skep_proto::model::stack::storage::{Origin, Storage, StorageKind};
 use skep_proto::model::stack::{self, Stack};
 use skep_proto::model::survey::StorageOrder;
-use skep_proto::model::{NodeId, NodeState, ServiceSpec};
+use skep_proto::model::{NodeId, NodeState};
 use skep_proto::text::listed;
 
 pub use self::files::{FileName, locate};
@@ -36,42 +34,6 @@ pub struct Listed {
     /// Another stack has it too, or has had it until its removal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_shared: bool,
-}
-
-/// The storage of all other stacks, also of removed ones.
-pub(crate) fn of_others(state: &dyn ClusterState, stack: &str) -> Vec<Storage> {
-    let documents = state.documents(&Kind::Stack.prefix());
-    // A document that cannot be read is a finding, and must not block other stacks.
-    let stacks = documents.iter().filter_map(|document| document.read::<Stack>().ok());
-    stacks.filter(|other| other.name != stack).flat_map(|other| other.storage.entries).collect()
-}
-
-/// What is stored, and what the services have now. So a stack of an earlier release needs no conversion.
-pub(crate) fn known(state: &dyn ClusterState, stack: &str) -> Result<StackStorage, StackError> {
-    let mut storage = state.stack(stack).map_err(|error| StackError::Invalid(error.to_string()))?.storage;
-    let services = state.services();
-    let specs = services.iter().map(|service| &service.spec);
-    storage.record(specs.filter(|spec| spec.storage.is_some() && spec.annotations.is_of(stack)));
-    Ok(storage)
-}
-
-/// The record after an apply.
-pub(crate) fn after(wanted: &Wanted, state: &dyn ClusterState) -> Result<StackStorage, StackError> {
-    let mut storage = known(state, &wanted.name)?;
-    let is_placed = |spec: &&ServiceSpec| {
-        spec.storage.is_some()
-            || wanted.checkout.iter().any(|checkout| checkout.services.contains_key(&spec.annotations.name))
-    };
-    storage.record(wanted.services.values().filter(is_placed));
-    for entry in storage.entries.iter_mut().filter(|entry| entry.is_relative()) {
-        if let (StorageKind::NodePath { path, node: Some(node) }, Some(checkout)) = (&entry.kind, &wanted.checkout)
-            && checkout.node == Some(*node)
-            && Path::new(path).starts_with(&checkout.directory)
-        {
-            entry.origin = Origin::Project(checkout.directory.clone());
-        }
-    }
-    Ok(storage)
 }
 
 /// # Errors

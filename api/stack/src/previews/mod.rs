@@ -40,7 +40,7 @@ use skep_proto::units::format_duration;
 pub use self::listing::{Listed, Listing, Phase, list};
 pub use self::settings::{SettingsChange, configure};
 pub(crate) use self::shape::shape;
-use crate::revisions::History;
+
 use crate::{StackError, is_stack_name};
 
 /// Creates a preview with its variables and its data, or renews it. Each deployment begins with this. Returns notes for
@@ -59,7 +59,7 @@ pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>
         places::take(previews, stack, is_taken, now).map_err(|why| format!("{stack} cannot begin: {why}"))
     })
     .await?;
-    if History::of(&*state, stack)?.last().is_some() {
+    if crate::revisions::history(&*state, stack)?.last().is_some() {
         return Ok(Vec::new());
     }
     let Settings { from, copies_data, age, .. } = &previews.settings;
@@ -156,7 +156,7 @@ async fn copy_data(control: &dyn ControlPlane, stack: &str, from: &str) -> Resul
 fn is_taken(state: &dyn ClusterState, stack: &str) -> bool {
     let prefix = format!("{stack}_");
     state.services().iter().any(|service| service.spec.annotations.is_of(stack))
-        || crate::observe::files(state).iter().any(|file| file.annotations.is_of(stack))
+        || skep_backend::apply::files(state).iter().any(|file| file.annotations.is_of(stack))
         || state.volumes().iter().any(|record| record.name().starts_with(&prefix))
         || state.stack(stack).map_or(true, |stored| !stored.storage.entries.is_empty())
         || state.document(&Follow::path(stack)).is_some()

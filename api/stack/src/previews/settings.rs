@@ -53,7 +53,7 @@ pub async fn configure(control: &dyn ControlPlane, project: &str, change: &Setti
             "there is no stack {from}: apply it, or give it variables with `skep env set`"
         )));
     }
-    let last = crate::revisions::History::of(&*state, project)?.revisions.pop();
+    let last = crate::revisions::history(&*state, project)?.revisions.pop();
     if let Some(sources) = last.and_then(|last| last.wanted.sources).filter(|sources| sources.environment.is_some()) {
         return Err(StackError::Invalid(format!(
             "{project} is an environment: previews belong to {}",

@@ -4,17 +4,17 @@
 
 use std::collections::BTreeSet;
 
+use skep_backend::apply::{Base64, FileContent};
 use skep_backend::state::ClusterState;
-use skep_plan::sources::Environment;
-use skep_plan::{FileWanted, Wanted};
 use skep_proto::labels::{
     AUTOSCALE_IDLE_LABEL, AUTOSCALE_LABEL, AUTOSCALE_MAX_LABEL, AUTOSCALE_MIN_LABEL, AUTOSCALE_TOGETHER_LABEL,
     CANARY_LABEL, ROUTE_LABEL, SCHEDULE_LABEL, STACK_LABEL, SUSPENDED_LABEL,
 };
 use skep_proto::model::stack::previews::{Previews, project_of};
+use skep_proto::model::stack::wanted::sources::Environment;
+use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 use skep_proto::model::{FileKind, ServiceMode, ServiceSpec, protection};
 
-use crate::messages::{Base64, FileContent};
 use crate::{Request, StackError};
 
 /// The key of the secret with the users.

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::exposure::data::is_elsewhere;
 use skep_manifest::stack::STACK_LABEL;
-use skep_plan::{Wanted, origin_key};
 use skep_proto::labels::{
     AUTOSCALE_LABEL, CANARY_LABEL, CONTAINER_NAME_LABEL, REACHABLE_LABEL, ROUTE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL,
 };
@@ -19,6 +18,7 @@ use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::SINGLE_FILE;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::storage::slug;
+use skep_proto::model::stack::wanted::{Wanted, origin_key};
 use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION, SHARED_NETWORK};
 use skep_proto::model::{Labels, NetworkSpec, ServiceSpec, protection};
 use skep_proto::path::clean_absolute;
@@ -187,7 +187,7 @@ impl Renamer<'_> {
     fn saved_path(&self, path: &str) -> Option<(String, String)> {
         self.original.parts.iter().find_map(|part| {
             let root = part.folder.as_ref()?;
-            let rest = crate::storage::below(root, path)?.trim_start_matches('/');
+            let rest = skep_proto::path::below(root, path)?.trim_start_matches('/');
             Some((self.volume_for(root), if part.is_file { SINGLE_FILE } else { rest }.to_owned()))
         })
     }

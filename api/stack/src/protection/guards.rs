@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::state::ClusterState;
-use skep_plan::FileWanted;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
+use skep_proto::model::stack::wanted::FileWanted;
 use skep_proto::model::{FileKind, Labels, ServiceSpec, route};
 
 use super::point::Point;

@@ -37,12 +37,12 @@ use skep_backend::exposure::{Exposure, data, is_namespace};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::documents;
-use skep_plan::Wanted;
 use skep_proto::labels::{BACKUP_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::{self, Stack, StackChange, policy};
 use skep_proto::model::{Service, ServiceSpec};
 use skep_proto::text::listed;
@@ -207,14 +207,11 @@ pub async fn cancel(control: &dyn ControlPlane, stack: &str) -> Result<(), Stack
     change(control, stack, cancel).await.map(drop)
 }
 
-/// What a plan says about the protection that the stack has after `change`.
-pub(crate) fn note(
-    wanted: &Wanted,
-    change: &StackChange,
-    state: &dyn ClusterState,
-) -> Result<Option<String>, StackError> {
+/// What a plan says about the protection that the stack has afterwards.
+pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<String>, StackError> {
     let (name, before) = (&wanted.name, state.stack(&wanted.name)?);
-    let after = before.clone().with(change.clone()).protection;
+    let change = StackChange { storage: None, protection: wanted.directives.protection.clone() };
+    let after = before.clone().with(change).protection;
     if after != before.protection {
         let is_on = after.is_some_and(|policy| policy.is_on);
         return Ok(Some(match is_on {

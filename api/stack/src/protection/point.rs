@@ -3,22 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use skep_backend::apply::{Base64, FileContent};
 use skep_backend::namespace_objects::SavedObjects;
 use skep_backend::release::with_network_names;
 use skep_backend::state::ClusterState;
 use skep_docker_json::as_json;
 use skep_docker_json::credentials::Credentials;
-use skep_plan::{FileWanted, How, Prune, Wanted, version_of};
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::stack::Stack;
+use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::storage::Storage;
+use skep_proto::model::stack::wanted::{FileWanted, Wanted, version_of};
 use skep_proto::model::{FileKind, Labels, NetworkSpec, SecretSpec, ServiceSpec};
 
 use super::{failed, services};
-use crate::messages::{Base64, FileContent};
-use crate::revisions::History;
 use crate::{Request, StackError};
 
 const FORMAT: u32 = 1;
@@ -31,6 +31,7 @@ pub struct Point {
     format: u32,
     pub revision: u64,
     /// The services as they ran, with their networks and the names of their secrets and configs.
+    #[serde(with = "skep_docker_json::stack::WantedForm")]
     pub wanted: Wanted,
     /// The one-offs that do not run again.
     pub completed: BTreeSet<String>,
@@ -85,7 +86,7 @@ impl Point {
         stack: &str,
         secret: impl Fn(&str) -> Option<SecretSpec>,
     ) -> Result<Self, StackError> {
-        let last = History::of(state, stack)?.revisions.pop().unwrap_or_default();
+        let last = crate::revisions::history(state, stack)?.revisions.pop().unwrap_or_default();
         let (mut wanted, mut point) = (
             Wanted { name: stack.to_owned(), ..last.wanted },
             Self { format: FORMAT, revision: last.number, ..Self::default() },
@@ -130,7 +131,7 @@ impl Point {
             all.entry(network.spec.annotations.name.clone()).or_insert_with(|| network.spec.clone());
         }
         wanted.external_networks = point.external_networks.keys().cloned().collect();
-        point.completed = crate::one_offs::completed_of(&wanted, state);
+        point.completed = state.completed_one_offs(&wanted);
         point.add_files(wanted, state, secret);
         point.stack = Stack { protection: state.policy(stack)?, ..state.stack(stack)? };
         point.followed = state

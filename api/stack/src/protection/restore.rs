@@ -9,13 +9,13 @@ use skep_backend::ControlError;
 use skep_backend::protection::PartRestore;
 use skep_backend::state::ClusterState;
 use skep_operations::documents;
-use skep_plan::{How, Prune, Refusal};
 use skep_proto::command_line::quote;
 use skep_proto::labels::BACKUP_TARGET_LABEL;
 use skep_proto::model::container::Driver;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::recovery::Origin;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::stack::plan::{How, Loss, Prune, Refusal};
 use skep_proto::model::stack::points::{Job, REPOSITORY, Restore, Snapshots, Stage};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::{self, Stack};
@@ -26,9 +26,7 @@ use tokio::time::sleep;
 use super::keeper::{Run, is_temporary};
 use super::point::{Part, Point};
 use super::{backup, copy, failed, guards, placement, services};
-use crate::observe;
-use crate::release;
-use crate::{Request, StackError};
+use crate::{Request, StackError, release};
 
 /// Between two attempts to read the point while the stack is stopped.
 const RETRY: Duration = Duration::from_secs(5);
@@ -133,7 +131,7 @@ impl Run {
                 self.control.create_network(spec.clone()).await?;
             }
         }
-        let present = observe::files(&*state);
+        let present = skep_backend::apply::files(&*state);
         for (file, content) in point.wanted.files.iter().zip(&point.contents).filter(|(file, _)| !file.has_content) {
             let (annotations, data) = (
                 Annotations { name: file.name.clone(), labels: content.labels.clone() },
@@ -334,7 +332,7 @@ impl Run {
         request.last_revision = self.stacks()?.revisions(&self.stack).await?.last().map_or(0, |last| last.number);
         let plan = self.stacks()?.apply_now(Request { dry_run: true, ..request.clone() }).await?;
         request.accepted_losses = plan.plan.losses.iter().map(|loss| loss.name.clone()).collect();
-        let of_losses = crate::consent::missing(&plan.plan.losses, &Request::default());
+        let of_losses = Vec::from_iter(plan.plan.losses.iter().map(Loss::refusal));
         refuse(plan.refusals.into_iter().filter(|refusal| !of_losses.contains(refusal))).map(|()| request)
     }
 

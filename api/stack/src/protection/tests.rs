@@ -54,7 +54,7 @@ fn a_copy_takes_no_route_port_schedule_or_storage_of_the_original() {
     assert!(source("/other").starts_with("test_srv-other-"));
     assert_eq!(mail.annotations.labels["skep.schedule.suspended"], "true");
     assert!(web.annotations.labels["skep.depends-on"].starts_with("test_db"));
-    let all = serde_json::to_string(&point.wanted).unwrap();
+    let all = serde_json::to_string(&skep_docker_json::stack::WantedJson(point.wanted.clone())).unwrap();
     for taken in
         ["shop.example.com", "8080", "skep.backup", "skep.container-name", "demo_default", "demo_conf", r#""demo""#]
     {

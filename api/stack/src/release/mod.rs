@@ -1,37 +1,34 @@
-//! Begins releases, and shows them to clients. The core gives their verdicts (`manager/core/src/release`).
+//! Shows releases to clients. The core begins them, and gives their verdicts.
 //!
 //! | file | decides |
 //! |---|---|
-//! | `begin` | what a new release waits for, takes over, and keeps for an undo |
 //! | `ports` | which published ports its new tasks must accept connections on |
 //! | `replaced` | how the objects for an undo are stored |
 
-pub(crate) mod begin;
 pub(crate) mod ports;
 pub(crate) mod replaced;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
-
-pub(crate) use skep_backend::release::StoredRelease;
+pub(crate) use skep_backend::release::{Beginnings, StoredRelease, beginnings};
 pub use skep_backend::release::{ReleaseStatus, ServiceStatus};
 use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
 use skep_proto::model::stack::release::{Cause, Release};
-use skep_proto::model::{DocumentId, Timestamp};
 
-use crate::{CANCELLED, Progress, earlier};
+use skep_proto::text::clip;
 
-/// When each release and each undo began to change its stack.
-pub(crate) type Beginnings = BTreeSet<(DocumentId, Timestamp)>;
+use crate::{Answer, CANCELLED, Progress, earlier};
 
-pub(crate) fn beginnings(all: &[StoredRelease]) -> Beginnings {
-    let of = |one: &StoredRelease| {
-        let times = [Some(one.document.meta.created_at), one.undo().and_then(|undo| undo.began)];
-        times.into_iter().flatten().zip(std::iter::repeat(one.document.id))
-    };
-    all.iter().flat_map(of).map(|(at, id)| (id, at)).collect()
+/// Bytes of a plan, and warnings, that are stored.
+const MAX_PLAN: usize = 32 << 10;
+const MAX_WARNINGS: usize = 50;
+
+/// Adds what the client is shown.
+pub(crate) fn describe(release: &mut Release, answer: &Answer, author: Option<String>) {
+    answer.text[..answer.text.floor_char_boundary(MAX_PLAN)].clone_into(&mut release.plan);
+    release.warnings = answer.warnings.iter().take(MAX_WARNINGS).map(|text| clip(text).to_owned()).collect();
+    release.author = author;
 }
 
 /// Whether an apply or an undo has written only a part of the stack so far. No other apply begins then.

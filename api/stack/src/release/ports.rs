@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_backend::apply::{Change, Object, Takeover};
 use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
 use skep_operations::listeners::{answered, dead_routes, listening};
-use skep_plan::{Refusal, Wanted};
 use skep_proto::model::awaited_ports::{AwaitedPorts, Page};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{Service, ServiceSpec, TaskState};
 
 use super::ServiceStatus;
-use crate::change::{Change, Object};
-use crate::takeover::Takeover;
 
 /// How long a silent node may keep a verdict from its client.
 const ROUTE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,9 +36,9 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
         let is_before = |old: &&Arc<Service>| {
             let in_mesh = old.spec.ports().filter(|port| port.mode == PublishMode::Ingress);
             old.spec.annotations.name == change.name || { in_mesh }
-                .any(|port| spec.0.ports().any(|own| own.overlaps(port)))
+                .any(|port| spec.ports().any(|own| own.overlaps(port)))
         };
-        updates.push((Vec::from_iter(published.iter().filter(is_before).cloned()), &mut spec.0));
+        updates.push((Vec::from_iter(published.iter().filter(is_before).cloned()), &mut **spec));
     }
     let owner = |spec: &ServiceSpec| state.service_named(spec.task.shared_network()?);
     let before = updates.iter().flat_map(|(before, spec)| before.iter().cloned().chain(owner(spec)));
@@ -50,7 +50,7 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
     let next_owners =
         BTreeMap::from_iter(changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())));
     let open = listening(surveys, state, before).await;
-    let of_compose = takeover.listening(surveys).await;
+    let of_compose = crate::takeover::listening(takeover, surveys).await;
     for (before, spec) in updates {
         let mut ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
         let accepted = |port: &&PortConfig| {
@@ -65,7 +65,7 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
             && can_probe_shared
             && spec.task.restarts_in_place
         {
-            let next = next_owners.get(&owner.spec.annotations.name).unwrap_or(&owner.spec);
+            let next = next_owners.get(&owner.spec.annotations.name).map_or(&owner.spec, |spec| spec);
             ports.extend(awaited_in_network(&owner.spec, next, open.get(&owner.id)));
         }
         if let Some(update) = &mut spec.update {
@@ -85,8 +85,8 @@ pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, chang
     for change in changes {
         let Object::Service { spec, .. } = &mut change.wanted else { continue };
         let Some(routes) = state.service_named(&change.name).and_then(|old| answered.get(&old.id)) else { continue };
-        let pages = Page::all(&spec.0).filter(|page| routes.contains(&page.route)).collect();
-        if let Some(update) = &mut spec.0.update {
+        let pages = Page::all(&spec).filter(|page| routes.contains(&page.route)).collect();
+        if let Some(update) = &mut spec.update {
             update.awaited_pages = pages;
         }
     }

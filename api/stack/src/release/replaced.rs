@@ -10,7 +10,8 @@ use skep_proto::model::secret::SecretData;
 use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{Document, NetworkSpec, NodeId, ServiceSpec};
 
-use crate::change::Spec;
+use skep_backend::apply::Base64;
+use skep_wire::convert::{decode, encode};
 
 #[derive(Serialize, Deserialize)]
 struct Form {
@@ -52,10 +53,11 @@ pub fn all(state: &dyn ClusterState, of: &StoredRelease) -> Vec<(Arc<Document>, 
     Replaced::all(state, of, read)
 }
 
-fn write_spec<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
-    Spec(spec.clone()).serialize(serializer)
+/// Writes a spec in the store's own encoding, which unlike Docker's JSON has its registry credentials.
+pub fn write_spec<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
+    Base64(encode(spec).into()).serialize(serializer)
 }
 
-fn read_spec<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<ServiceSpec>, D::Error> {
-    Spec::deserialize(deserializer).map(|spec| Box::new(spec.0))
+pub fn read_spec<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<ServiceSpec>, D::Error> {
+    decode(&Base64::deserialize(deserializer)?.0).map(Box::new).map_err(serde::de::Error::custom)
 }

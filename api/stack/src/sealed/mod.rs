@@ -6,20 +6,20 @@ mod age;
 mod tests;
 mod variables;
 
+use age::{AgeError, Encrypted};
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents::{change, require_version};
-use skep_plan::Refusal;
 use skep_proto::model::FileKind;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::SealingKey;
 use skep_proto::model::repository::Confidential;
+use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::previews;
 
 use crate::{Request, StackError};
-use age::{AgeError, Encrypted};
 pub use variables::Vault;
 
 /// The name of the cluster's key.

@@ -2,13 +2,13 @@ use std::io;
 use std::path::Path;
 
 use proptest::prelude::*;
+use skep_backend::apply::{Base64, FileContent};
 use skep_backend::stacks::Draft;
 use skep_manifest::reader::VariableFile;
 use skep_manifest::{Disk, Input, Options};
-use skep_plan::{FileWanted, Wanted};
+use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 
 use super::*;
-use crate::messages::{Base64, FileContent};
 
 /// The identity of the example in age's specification.
 fn example() -> age::Key {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use skep_backend::ControlPlane;
+use skep_backend::apply::{Beside, EmptyStart};
 use skep_backend::state::ClusterState;
-use skep_plan::Wanted;
 use skep_proto::command_line::quote;
 use skep_proto::labels::RESTORE_FROM_LABEL;
 use skep_proto::model::ServiceSpec;
@@ -15,9 +15,8 @@ use skep_proto::model::protection::is_name;
 use skep_proto::model::repository::check_latest;
 use skep_proto::model::stack::points::PART_LINEAGE;
 use skep_proto::model::stack::storage::{SLOT, Storage};
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::quantity::{bytes, count};
-
-use super::empty_start::{Beside, EmptyStart};
 
 /// For all targets together. A target that is away must not stop an apply.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,336 +1,222 @@
-//! Decides what the mounts of a Compose file become, so that they mean in a cluster what they mean on one host. The
-//! manual is `docs/reference/storage.md`.
-//!
-//! [`resolve`] is pure. It rewrites the wanted specs in these steps, and the result is planned like any other spec:
-//!
-//! | step | decides |
-//! |---|---|
-//! | `implied` | names for anonymous volumes and those of images; the mounts of `volumes_from` |
-//! | `relative` | whether a relative path is a folder of a node, storage of the stack, or files to copy |
-//! | `volumes` | which volumes exist once |
-//! | `paths` | which nodes have the host paths |
-//! | `devices` | which nodes have the GPUs |
-//! | `groups` | which services run together, and where |
-//! | `containers` | which containers of `docker compose up` are taken over |
-//! | `empty_start` | which storage would start empty beside data |
-//!
-//! Earlier decisions are read from the stack's record, and are kept. `gather` asks nodes and registries for the
-//! [`Facts`], and `backups` the targets.
+//! Asks nodes, registries and backup targets for the facts from which the core decides the storage of a Compose file
+//! (`manager/core/src/apply/storage`).
 
-mod ambiguous;
 pub mod backups;
-mod containers;
-mod devices;
-mod empty_start;
-mod gather;
-mod groups;
-mod home;
-mod implied;
-mod imports;
 mod node_paths;
-mod paths;
-mod relative;
 #[cfg(test)]
 mod tests;
-mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
+use skep_backend::ControlPlane;
+use skep_backend::apply::{Facts, History, Remarks, Resolved};
 use skep_backend::state::ClusterState;
-use skep_plan::checkout::Checkout;
-use skep_plan::{How, Prune, Refusal, Wanted};
-use skep_proto::model::constraint::{self, Constraint};
-use skep_proto::model::container::Mount;
-use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
-use skep_proto::model::stack::storage::{StackStorage, slug};
-use skep_proto::model::survey::{Survey, SurveyQuery};
-use skep_proto::model::task::Placement;
-use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
-use skep_proto::text::listed;
+use skep_io::thread::Workers;
+use skep_operations::Surveys;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::plan::{Prune, Refusal};
+use skep_proto::model::stack::wanted::checkout::FileIdentity;
+use skep_proto::model::survey::SurveyQuery;
+use skep_proto::model::{NodeId, NodeState};
+use skep_proto::path::overlap;
 
-use self::empty_start::EmptyStart;
-use crate::takeover::Takeover;
-pub use gather::Resolver;
+use crate::stacks::internal;
+use crate::{Request, StackError, StackLimit};
 
-/// What the cluster's state does not say.
-#[derive(Debug, Clone, Default)]
-pub struct Facts {
-    /// Without the nodes that have not answered.
-    pub surveys: BTreeMap<NodeId, Survey>,
-    /// The services whose tasks the apply creates or replaces anyway, with the volumes of their images if those are known.
-    pub replaced: BTreeMap<String, Option<Vec<String>>>,
-    /// The volumes of the images that services have now, where their tasks may have some without a name.
-    pub present: BTreeMap<String, Option<Vec<String>>>,
+/// Images that are looked up at a time.
+const PARALLEL: usize = 8;
+
+/// Resolves the storage of requests on one version of the state.
+pub struct Resolver<'a> {
+    pub state: Arc<dyn ClusterState>,
+    /// `None` where there is no engine.
+    pub surveys: Option<&'a dyn Surveys>,
+    /// The node that has received the request.
+    pub node: Option<NodeId>,
+    pub limit: Option<&'a StackLimit>,
+    pub workers: Workers,
 }
 
-#[derive(Debug, Default)]
-pub struct Resolved {
-    /// The changed specs, by name.
-    pub services: BTreeMap<String, ServiceSpec>,
-    pub notes: Vec<String>,
-    pub warnings: Vec<String>,
-    pub refusals: Vec<Refusal>,
-    pub empty_starts: Vec<EmptyStart>,
-    pub takeover: Takeover,
-    pub node_paths: Vec<node_paths::NodePath>,
-    /// The images for [`Facts::present`], by service.
-    pub present_images: BTreeMap<String, String>,
-    /// What the result depends on. Without a survey it is provisional.
-    pub query: SurveyQuery,
-}
-
-pub fn resolve(wanted: &Wanted, state: &dyn ClusterState, facts: &Facts, how: How) -> Resolved {
-    let Some(checkout) = &wanted.checkout else { return inherit(wanted, state) };
-    let mut project = Project::of(wanted, checkout, state, facts);
-    project.name_anonymous_volumes();
-    project.inherit_mounts();
-    project.forget_missing_paths();
-    project.add_import_sources();
-    project.adopt_storage();
-    project.place_relative_paths(how.force || how.prune == Prune::Labelled);
-    let mut ties = project.tie_volumes();
-    ties.extend(project.tie_paths());
-    project.follow_devices();
-    ties.extend(project.tie_host_network());
-    project.place_groups(ties);
-    for member in &mut project.members {
-        // A spec without a record would keep the present one.
-        let needs_record = member.record().is_some() || member.storage != ServiceStorage::default();
-        member.spec.storage = needs_record.then(|| Box::new(member.storage.clone()));
-    }
-    project.take_over_containers(how, &wanted.directives.inactive);
-    project.find_data_left_behind(wanted);
-    let services = project.members.into_iter().map(|member| (member.name().to_owned(), member.spec)).collect();
-    Resolved { services, ..project.result }
-}
-
-/// Rollbacks, `skep stack deploy` and clients of earlier releases have no checkout, and decide nothing.
-fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
-    let mut result = Resolved::default();
-    // A path ties its whole group to a node.
-    let has_no_paths = wanted.services.values().flat_map(|spec| spec.mounts()).all(|mount| mount.host_path().is_none());
-    for (name, spec) in &wanted.services {
-        let Some(present) = state.service_named(name) else { continue };
-        let spec = result.services.entry(name.clone()).or_insert_with(|| spec.clone());
-        let ran_anywhere = spec.storage.as_ref().is_some_and(|storage| storage.nodes.is_empty());
-        let unsent = spec.inherit_storage(&present.spec, Rewrite::Deploy);
-        if wanted.is_rollback {
-            spec.inherit_storage(&present.spec, Rewrite::Rollback);
-            if ran_anywhere && spec.mounts().all(|mount| mount.host_path().is_none()) && has_no_paths {
-                spec.storage.iter_mut().for_each(|storage| storage.nodes.clear());
+impl Resolver<'_> {
+    /// Rewrites the wanted services.
+    pub async fn run(&self, mut request: Request) -> Result<(Request, Remarks), StackError> {
+        if request.wanted.checkout.is_some() && self.has_earlier_managers() {
+            self.limit.iter().try_for_each(|limit| limit.check_request(&request, &*self.state))?;
+            let result = unresolved(&mut request);
+            return Ok((request, result));
+        }
+        self.find_checkout(&mut request).await;
+        let (request, mut facts) = (Arc::new(request), Facts::default());
+        let history = self.history(&request).await?;
+        let mut result = self.resolve(&request, &history, &facts).await?;
+        self.restrict(&request, &mut result)?;
+        let mut asked = SurveyQuery::default();
+        // The containers that the first survey finds may have further paths.
+        while let Some(nodes) = self.surveys
+            && result.query != asked
+            && (asked == SurveyQuery::default() || !result.query.paths.is_subset(&asked.paths))
+        {
+            asked = SurveyQuery { paths: &asked.paths | &result.query.paths, ..result.query };
+            let ready = self.state.nodes().into_iter().filter(|node| node.state == NodeState::Ready);
+            facts.surveys = nodes.survey(ready.map(|node| node.id).collect(), &asked).await;
+            result = self.resolve(&request, &history, &facts).await?;
+            self.restrict(&request, &mut result)?;
+        }
+        if request.wanted.checkout.is_some() {
+            let (state, planned, past) = (Arc::clone(&self.state), with_specs(&request, &result), Arc::clone(&history));
+            let images =
+                self.workers.run(move || state.new_images(&planned.proposal(), &past)).await.map_err(internal)?;
+            facts.replaced = self.image_volumes(&request, images).await;
+            if !facts.replaced.is_empty() {
+                result = self.resolve(&request, &history, &facts).await?;
             }
-            result.warnings.extend(empty_start::after_rollback(&present.spec, spec));
-        } else if !unsent.is_empty() {
-            let paths = listed(&unsent, "and");
-            result.notes.push(format!("service {name} keeps what it has of {paths}: only `skep apply` sends files"));
+            if !result.present_images.is_empty() {
+                facts.present = self.image_volumes(&request, result.present_images).await;
+                result = self.resolve(&request, &history, &facts).await?;
+            }
+        }
+        let mut request = Arc::unwrap_or_clone(request);
+        request.wanted.services.extend(result.services);
+        let Resolved { notes, refusals, warnings, takeover, empty_starts, node_paths, .. } = result;
+        let mut remarks = Remarks { notes, refusals, warnings, takeover, ..Remarks::default() };
+        if let Some(surveys) = self.surveys {
+            remarks.losses =
+                node_paths::compare(node_paths, &mut request.wanted, &history, surveys, &*self.state).await;
+        }
+        empty_starts.into_iter().for_each(|start| start.add_to(&mut remarks, request.how.force));
+        if self.limit.is_some() {
+            remarks.refusals.extend(remarks.takeover.refusals(&request.wanted.name));
+        }
+        let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
+        let unread = Vec::from_iter(unread.map(|(service, _)| service.clone()));
+        if !remarks.takeover.0.is_empty() && !request.how.force {
+            let is_built =
+                |name: &&String| request.wanted.services[*name].task.images().any(|image| request.is_unbuilt(image));
+            remarks.refusals.extend(unread.iter().filter(|name| !is_built(name)).map(|name| Refusal {
+                about: name.clone(),
+                message: format!(
+                    "the image of {name} cannot be found, so Compose's containers are not stopped for it: build or pull it, \
+                     or add --with-registry-auth or --force"
+                ),
+            }));
+        }
+        if self.surveys.is_some() && !unread.is_empty() && !request.dry_run {
+            remarks.warnings.push(format!(
+                "the image of {} cannot be found: check its name and tag, or add --with-registry-auth; if it runs \
+                 anyway, a new VOLUME that the file does not name starts empty with each task",
+                skep_proto::text::listed(&unread, "and")
+            ));
+        }
+        Ok((request, remarks))
+    }
+
+    /// Checks the limit of a token. It learns nothing about paths that it may not mount, or about others' containers.
+    fn restrict(&self, request: &Request, result: &mut Resolved) -> Result<(), StackError> {
+        let Some(limit) = self.limit else { return Ok(()) };
+        limit.check_request(&with_specs(request, result), &*self.state)?;
+        let mounts = result.services.values().flat_map(|spec| spec.mounts());
+        let allowed =
+            Vec::from_iter(mounts.filter_map(|mount| mount.host_path()).map(skep_proto::path::clean_absolute));
+        result.query.paths.retain(|path| allowed.iter().any(|own| overlap(own, path)));
+        result.query.written.clear();
+        Ok(())
+    }
+
+    /// Apart from [`Self::run`], which is repeated while files are sent: targets may be slow.
+    pub async fn find_backups(&self, request: &Request, remarks: &mut Remarks, control: &dyn ControlPlane) {
+        let mut new = backups::new_volumes(&request.wanted, &*self.state);
+        new.retain(|name, _| self.limit.is_none() || name.starts_with(&format!("{}_", request.wanted.name)));
+        for start in backups::find(new, control).await {
+            // `stack deploy` has Docker's flags, and so none with which to consent.
+            if request.wanted.checkout.is_none() && request.how.prune != Prune::Owned {
+                remarks.warnings.push(start.text());
+            } else {
+                start.add_to(remarks, request.how.force);
+            }
         }
     }
+
+    /// Without a checkout no storage is decided, and the history is not needed.
+    async fn history(&self, request: &Request) -> Result<Arc<History>, StackError> {
+        if request.wanted.checkout.is_none() {
+            return Ok(Arc::default());
+        }
+        let (state, stack) = (Arc::clone(&self.state), request.wanted.name.clone());
+        Ok(Arc::new(self.workers.run(move || crate::revisions::history(&*state, &stack)).await.map_err(internal)??))
+    }
+
+    async fn resolve(
+        &self,
+        request: &Arc<Request>,
+        history: &Arc<History>,
+        facts: &Facts,
+    ) -> Result<Resolved, StackError> {
+        let (request, state, facts) = (Arc::clone(request), Arc::clone(&self.state), facts.clone());
+        let history = Arc::clone(history);
+        let work = move || state.resolve_storage(&request.proposal(), &history, &facts);
+        Ok(self.workers.run(work).await.map_err(internal)?)
+    }
+
+    fn has_earlier_managers(&self) -> bool {
+        let nodes = self.state.nodes();
+        nodes.iter().any(|node| node.manager.is_some() && !node.supports(Feature::Compose))
+    }
+
+    /// Sets the checkout's node if this one sees the client's directory.
+    async fn find_checkout(&self, request: &mut Request) {
+        let (Some(nodes), Some(checkout), None) = (self.surveys, &mut request.wanted.checkout, self.limit) else {
+            return;
+        };
+        let (Some(identity), Some(node)) = (&checkout.identity, self.node) else { return };
+        let query = SurveyQuery { paths: [checkout.directory.clone()].into(), ..SurveyQuery::default() };
+        let surveys = nodes.survey(vec![node], &query).await;
+        let found = surveys.get(&node).and_then(|survey| survey.paths.get(&checkout.directory));
+        let is_same = found.is_some_and(|found| FileIdentity { device: found.device, inode: found.inode } == *identity);
+        checkout.node = is_same.then_some(node);
+    }
+
+    /// `images` are by service, and so is the result.
+    async fn image_volumes(
+        &self,
+        request: &Request,
+        images: BTreeMap<String, String>,
+    ) -> BTreeMap<String, Option<Vec<String>>> {
+        let mut found = BTreeMap::new();
+        if let Some(nodes) = self.surveys {
+            let search = |(image, service): (String, String)| {
+                let auth = crate::credentials::for_image(request, &service, &image, &*self.state);
+                async move { nodes.image_volumes(&image, auth).await.map(|volumes| (image, volumes)) }
+            };
+            let mut distinct = BTreeMap::from_iter(images.clone().into_iter().map(|(service, image)| (image, service)));
+            distinct.retain(|image, _| !request.is_unbuilt(image));
+            let answers: Vec<_> = stream::iter(distinct).map(search).buffer_unordered(PARALLEL).collect().await;
+            found.extend(answers.into_iter().flatten());
+        }
+        images.into_iter().map(|(service, image)| (service, found.get(&image).cloned())).collect()
+    }
+}
+
+fn with_specs(request: &Request, result: &Resolved) -> Request {
+    let mut request = request.clone();
+    request.wanted.services.extend(result.services.clone());
+    request
+}
+
+/// While a manager of an earlier release would drop the record, mounts mean what they meant in that release.
+fn unresolved(request: &mut Request) -> Remarks {
+    let mut result = Remarks::default();
+    let Some(checkout) = request.wanted.checkout.take() else { return result };
+    for (name, _) in checkout.services.iter().filter(|(_, mounts)| !mounts.volumes_from.is_empty()) {
+        let message = "volumes_from: a manager runs an earlier release of skep: upgrade all managers first".to_owned();
+        result.refusals.push(Refusal { about: name.clone(), message });
+    }
+    let has_mounts = |spec: &skep_proto::model::ServiceSpec| spec.mounts().next().is_some();
+    result.notes.extend(request.wanted.services.values().any(has_mounts).then(|| {
+        "a manager runs an earlier release of skep: until all are upgraded, no files are sent, and services that share \
+         storage may get a copy each"
+            .to_owned()
+    }));
     result
-}
-
-/// The services of the Compose files, while their storage is decided.
-struct Project<'a> {
-    stack: &'a str,
-    checkout: &'a Checkout,
-    state: &'a dyn ClusterState,
-    facts: &'a Facts,
-    /// By name. The steps refer to them by position.
-    members: Vec<Member>,
-    /// The services that the stack has now, also those of other files.
-    existing: Vec<Arc<Service>>,
-    /// Their storage, and what earlier ones have left.
-    known: StackStorage,
-    nodes: Vec<Arc<Node>>,
-    /// The nodes that have a volume: by its records, or else by their reports.
-    copies: BTreeMap<String, BTreeSet<NodeId>>,
-    recorded_volumes: BTreeSet<String>,
-    /// The host paths that relative paths have become. New ones are on [`Checkout::node`].
-    folders: BTreeSet<String>,
-    result: Resolved,
-}
-
-struct Member {
-    spec: ServiceSpec,
-    storage: ServiceStorage,
-    present: Option<Arc<Service>>,
-    /// The relative paths of its mounts, by target.
-    relative: BTreeMap<String, String>,
-    /// The nodes that satisfy its constraints and allow its privileges; `None` without any.
-    suitable: Option<BTreeSet<NodeId>>,
-    /// The nodes that have its host paths; `None` for all.
-    allowed: Option<BTreeSet<NodeId>>,
-}
-
-/// Storage that keeps its users on one node.
-struct Tie {
-    storage: Shared,
-    users: BTreeSet<usize>,
-}
-
-/// Only a volume on a disk can move.
-enum Shared {
-    Volume(String),
-    /// A volume that is a tmpfs.
-    Memory(String),
-    Path(String),
-    HostNetwork,
-}
-
-impl Tie {
-    fn movable(&self) -> Option<&String> {
-        match &self.storage {
-            Shared::Volume(name) => Some(name),
-            Shared::Memory(_) | Shared::Path(_) | Shared::HostNetwork => None,
-        }
-    }
-}
-
-impl<'a> Project<'a> {
-    fn of(wanted: &'a Wanted, checkout: &'a Checkout, state: &'a dyn ClusterState, facts: &'a Facts) -> Self {
-        let mut existing = state.services();
-        existing.retain(|service| service.spec.annotations.is_of(&wanted.name));
-        let by_name: BTreeMap<&String, _> = existing.iter().map(|one| (&one.spec.annotations.name, one)).collect();
-        let nodes = state.nodes();
-        let suitable = |placement: &Placement, needs: &[skep_proto::model::node::Allowance]| {
-            let granting = nodes.iter().filter(|node| needs.iter().all(|what| node.grants(*what)));
-            granting.filter(|node| placement.allows(node)).map(|node| node.id).collect()
-        };
-        let member = |(name, mounts): (&String, &skep_plan::checkout::ServiceMounts)| {
-            let spec = wanted.services.get(name)?.clone();
-            let constraints = &spec.task.placement.constraints;
-            // Without any node that allows them, the plan says which one should. Data does not move for an allowance.
-            let has_data = by_name.get(name).is_some_and(|present| present.spec.task.written().next().is_some());
-            let mut needs = spec.task.allowances();
-            let is_new = by_name.get(name).is_some_and(|present| present.spec.task.allowances() != needs);
-            if (has_data && is_new) || !nodes.iter().any(|node| needs.iter().all(|what| node.grants(*what))) {
-                needs.clear();
-            }
-            (spec.annotations.name == *name && !spec.task.containers.is_empty()).then_some(())?;
-            Some(Member {
-                suitable: (!constraints.is_empty() || !needs.is_empty())
-                    .then(|| suitable(&spec.task.placement, &needs)),
-                spec,
-                storage: ServiceStorage::default(),
-                present: by_name.get(name).map(|service| Arc::clone(service)),
-                relative: mounts.relative.clone(),
-                allowed: None,
-            })
-        };
-        let members = checkout.services.iter().filter_map(member).collect();
-        let mut copies: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
-        for record in state.volumes() {
-            copies.entry(record.name().to_owned()).or_default().insert(record.owner);
-        }
-        let recorded_volumes: BTreeSet<String> = copies.keys().cloned().collect();
-        for node in &nodes {
-            let reported = node.description.volumes.iter().chain(&node.description.local_volumes);
-            for name in reported.filter(|name| !recorded_volumes.contains(*name)) {
-                copies.entry(name.clone()).or_default().insert(node.id);
-            }
-        }
-        let (stack, folders, result) = (wanted.name.as_str(), BTreeSet::new(), Resolved::default());
-        // The plan refuses a stack whose document cannot be read.
-        let known = crate::inventory::known(state, stack).unwrap_or_default();
-        Self {
-            stack,
-            checkout,
-            state,
-            facts,
-            members,
-            existing,
-            known,
-            nodes,
-            copies,
-            recorded_volumes,
-            folders,
-            result,
-        }
-    }
-
-    fn refuse(&mut self, member: usize, message: String) {
-        self.result.refusals.push(Refusal { about: self.members[member].name().to_owned(), message });
-    }
-
-    /// Whether the constraints of all these members allow the node.
-    fn suits(&self, users: &BTreeSet<usize>, node: NodeId) -> bool {
-        let allows = |user: &usize| self.members[*user].suitable.as_ref().is_none_or(|nodes| nodes.contains(&node));
-        self.state.node(node).is_some() && users.iter().all(allows)
-    }
-
-    /// Whether each of these members has a node, but no node suits all.
-    fn exclude_each_other(&self, users: &BTreeSet<usize>) -> bool {
-        let has_node = |user: &usize| self.members[*user].suitable.as_ref().is_none_or(|nodes| !nodes.is_empty());
-        !self.nodes.is_empty()
-            && users.iter().all(has_node)
-            && !self.nodes.iter().any(|node| self.suits(users, node.id))
-    }
-
-    /// The nodes on which the service's tasks run, or else the one on which it ran last.
-    fn nodes_of(&self, service: &Service) -> BTreeSet<NodeId> {
-        let mut tasks = self.state.tasks_of(service.id);
-        tasks.retain(|task| task.status.state >= TaskState::Starting && task.status.state != TaskState::Rejected);
-        let live = tasks.iter().filter(|task| task.status.state <= TaskState::Running).filter_map(|task| task.node);
-        let live: BTreeSet<NodeId> = live.collect();
-        let last = tasks.iter().filter(|task| task.node.is_some()).max_by_key(|task| task.meta.created_at);
-        if live.is_empty() { last.and_then(|task| task.node).into_iter().collect() } else { live }
-    }
-
-    /// `node w1`, `nodes w1 and w2`.
-    fn node_names<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeId>) -> String {
-        let name =
-            |id: &NodeId| self.state.node(*id).map_or_else(|| id.to_string(), |n| n.description.hostname.clone());
-        let mut names: Vec<String> = nodes.into_iter().map(name).collect();
-        names.sort();
-        format!("{} {}", if names.len() == 1 { "node" } else { "nodes" }, listed(&names, "and"))
-    }
-
-    fn service_names(&self, users: &BTreeSet<usize>) -> String {
-        listed(&Vec::from_iter(users.iter().map(|user| self.members[*user].name().to_owned())), "and")
-    }
-
-    /// Whether one of these members is new, or gets another record than it has.
-    fn is_news(&self, users: &BTreeSet<usize>, is_known: impl Fn(&ServiceSpec) -> bool) -> bool {
-        users.iter().any(|user| !self.members[*user].present.as_ref().is_some_and(|present| is_known(&present.spec)))
-    }
-}
-
-impl Member {
-    fn name(&self) -> &str {
-        &self.spec.annotations.name
-    }
-
-    /// A service of a Compose file has one container.
-    fn mounts_mut(&mut self) -> &mut Vec<Mount> {
-        &mut self.spec.task.containers[0].mounts
-    }
-
-    /// The record that it has in the cluster.
-    fn record(&self) -> Option<&ServiceStorage> {
-        self.present.as_ref()?.spec.storage.as_deref()
-    }
-
-    fn present_mount(&self, target: &str) -> Option<&Mount> {
-        self.present.as_ref()?.spec.mounts().find(|mount| mount.target == target)
-    }
-
-    fn restrict(&mut self, nodes: &BTreeSet<NodeId>) {
-        self.allowed = Some(self.allowed.take().map_or_else(|| nodes.clone(), |allowed| &allowed & nodes));
-    }
-}
-
-/// For comparisons, in which spacing and order make no difference. Admission refuses invalid ones.
-fn constraints(spec: &ServiceSpec) -> HashSet<Constraint> {
-    spec.task.placement.constraints.iter().filter_map(|text| constraint::parse(text).ok()).collect()
-}
-
-/// The rest of `path` after `root`: empty, or `/a/b`.
-pub(crate) fn below<'p>(root: &str, path: &'p str) -> Option<&'p str> {
-    let rest = path.strip_prefix(root)?;
-    (rest.is_empty() || (rest.starts_with('/') && rest.split('/').all(|part| part != ".."))).then_some(rest)
-}
-
-/// Whether one of the paths contains the other.
-fn overlap(a: &str, b: &str) -> bool {
-    below(a, b).or(below(b, a)).is_some()
 }

@@ -3,30 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use skep_backend::apply::{History, NodePath};
 use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
-use skep_plan::checkout::Digests;
-use skep_plan::{Loss, Wanted};
 use skep_proto::command_line::quote;
 use skep_proto::digest::Digest;
-use skep_proto::model::NodeId;
+use skep_proto::model::stack::plan::Loss;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::survey::{Survey, SurveyQuery};
 use skep_proto::text::listed;
-
-use crate::revisions::History;
-
-#[derive(Debug, Clone)]
-pub struct NodePath {
-    /// As the Compose file has it.
-    pub path: String,
-    /// Of the client's files.
-    pub digests: Digests,
-    /// A service that mounts it.
-    pub service: String,
-    /// The path on its nodes; without nodes if that is the client's.
-    pub source: String,
-    pub nodes: BTreeSet<NodeId>,
-}
 
 /// A file by the rest of its path, and its content; `None` if it was deleted.
 type Edit = (String, Option<Digest>);
@@ -36,15 +21,15 @@ type Edit = (String, Option<Digest>);
 pub async fn compare(
     paths: Vec<NodePath>,
     wanted: &mut Wanted,
+    history: &History,
     surveys: &dyn Surveys,
     state: &dyn ClusterState,
 ) -> Vec<Loss> {
     if paths.is_empty() {
         return Vec::new();
     }
-    let last = History::of(state, &wanted.name).ok().and_then(|mut history| history.revisions.pop());
     let known = &mut wanted.directives.node_paths;
-    *known = last.map(|last| last.wanted.directives.node_paths).unwrap_or_default();
+    *known = history.last().map(|last| last.wanted.directives.node_paths.clone()).unwrap_or_default();
     let mut losses = Vec::new();
     for own in paths {
         let Some(earlier) = known.insert(own.path.clone(), own.digests.clone()) else { continue };

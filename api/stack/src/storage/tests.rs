@@ -3,21 +3,21 @@ mod moving_in;
 
 use std::collections::BTreeMap;
 
+use skep_backend::apply::Facts;
 use skep_core::store::{Change, Group, Reference};
 use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
-use skep_plan::checkout::{ImportSource, PathKind};
-use skep_plan::{How, Prune};
 use skep_proto::model::document::Kind;
 use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::mount_source::MountSource;
 use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::storage::Origin;
+use skep_proto::model::stack::wanted::checkout::{ImportSource, PathKind};
 use skep_proto::model::survey::{FoundContainer, FoundPath, FoundVolume};
 use skep_proto::model::{Node, NodeId, ServiceSpec, TaskId, TaskState};
 
-use super::{Facts, resolve};
 use crate::Request;
 use crate::testing::{Cluster, STACK};
 
@@ -104,7 +104,11 @@ impl Site {
         for name in request.wanted.services.keys().filter(|name| self.cluster.state().service_named(name).is_none()) {
             facts.replaced.entry(name.clone()).or_default();
         }
-        let resolved = resolve(&request.wanted, &*self.cluster.state(), &facts, self.how);
+        let resolved = self.cluster.state().resolve_storage(
+            &skep_backend::apply::Proposal { how: self.how, ..request.proposal() },
+            &self.cluster.history(),
+            &facts,
+        );
         if let Some(start) = resolved.empty_starts.first() {
             return Err(start.text());
         }
@@ -264,14 +268,16 @@ fn a_rollback_that_drops_the_only_path_unties_the_service() {
     let mut site = Site::new();
     (site.directory, site.client_node) = ("/srv/demo", Some(id("m1")));
     site.apply(&["db: volumes: ['v:/v']"], "v: ").unwrap();
-    let first = skep_plan::Wanted {
+    let first = skep_proto::model::stack::wanted::Wanted {
         services: [("demo_db".into(), site.spec("db"))].into(),
         is_rollback: true,
         ..Default::default()
     };
     site.apply(&["db: volumes: ['v:/v', './c:/c']"], "v: ").unwrap();
     assert_eq!(site.nodes("db"), [id("m1")]);
-    assert_eq!(super::inherit(&first, &*site.cluster.state()).services["demo_db"].storage.as_ref().unwrap().nodes, []);
+    let request = Request { wanted: first, ..Request::default() };
+    let resolved = site.cluster.state().resolve_storage(&request.proposal(), &site.cluster.history(), &site.facts);
+    assert_eq!(resolved.services["demo_db"].storage.as_ref().unwrap().nodes, []);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use serde_json::Value;
 use skep_manifest::compose::service_name;
-use skep_plan::sources::Environment;
+use skep_proto::model::stack::wanted::sources::Environment;
 
 use super::apply::InputFlags;
 use crate::client::{Client, encode, is_not_found};

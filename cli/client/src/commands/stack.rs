@@ -8,6 +8,7 @@ use clap::{ArgAction, Args, Subcommand, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use serde::de::DeserializeOwned;
+use skep_docker_json::stack::RevisionJson;
 use skep_docker_json::types::network::Network;
 use skep_docker_json::types::service::Service;
 use skep_docker_json::types::swarm::File;
@@ -260,7 +261,7 @@ async fn history(client: &Client, stack: &str, json: bool) -> anyhow::Result<()>
     if json {
         // They have the values of secrets that come from variables.
         revisions.iter_mut().for_each(|revision| revision.wanted.sources = None);
-        println!("{}", serde_json::to_string_pretty(&revisions)?);
+        println!("{}", serde_json::to_string_pretty(&Vec::from_iter(revisions.into_iter().map(RevisionJson)))?);
         return Ok(());
     }
     let mut table = Table::new(&["REVISION", "APPLIED", "STATUS", "SERVICES", "CHANGES", "FROM"]);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::{Cause, Failure, Release, State, Undo, Written};
-use skep_proto::model::{Document, Timestamp};
+use skep_proto::model::{Document, DocumentId, Timestamp};
 
 pub use self::member::{Member, STARTED};
 pub use self::replaced::{Earlier, ReadReplaced, Replaced, with_network_names};
@@ -99,4 +99,15 @@ pub fn next_number(state: &dyn ClusterState, stack: &str) -> u64 {
     let documents = state.documents(&Kind::Release.path(stack, "")).into_iter();
     let after = documents.filter_map(|document| document.name().parse::<u64>().ok()).map(|last| last.saturating_add(1));
     after.chain(StoredRelease::all(state, stack).iter().filter_map(|one| one.undo()?.apply)).max().unwrap_or(1)
+}
+
+/// When each release and each undo began to change its stack.
+pub type Beginnings = BTreeSet<(DocumentId, Timestamp)>;
+
+pub fn beginnings(all: &[StoredRelease]) -> Beginnings {
+    let of = |one: &StoredRelease| {
+        let times = [Some(one.document.meta.created_at), one.undo().and_then(|undo| undo.began)];
+        times.into_iter().flatten().zip(std::iter::repeat(one.document.id))
+    };
+    all.iter().flat_map(of).map(|(at, id)| (id, at)).collect()
 }

@@ -15,9 +15,11 @@ use super::details::PodDetails;
 use super::placement::WeightedTerm;
 use super::selector::Selector;
 use crate::labels::{DOCUMENT_LABEL, STACK_LABEL};
+use crate::model::container::Driver;
 use crate::model::document::{Kind, Stored};
+use crate::model::network::IpamConfig;
 use crate::model::service::Protocol;
-use crate::model::{Labels, Service, TaskId};
+use crate::model::{Annotations, Labels, NetworkSpec, Service, TaskId};
 
 /// The name of the document in its namespace.
 const NAME: &str = "pods";
@@ -256,4 +258,15 @@ pub fn dns_address(subnet: Ipv4Net) -> Option<Ipv4Addr> {
 /// Whether a namespace was created with kubectl, or has pods or Services. `find` returns the document at a path.
 pub fn exists(name: &str, find: impl Fn(&str) -> Option<std::sync::Arc<crate::model::Document>>) -> bool {
     [format!("{RESOURCE}//{name}"), Namespace::path(name)].iter().any(|path| find(path).is_some())
+}
+
+/// The network that all pods share.
+pub fn shared_network(subnet: Ipv4Net) -> NetworkSpec {
+    let range = halves(subnet).map(|(pods, _)| pods.into());
+    NetworkSpec {
+        annotations: Annotations { name: POD_NETWORK.to_owned(), labels: BTreeMap::new() },
+        driver: Driver { name: "overlay".into(), options: BTreeMap::new() },
+        ipam: vec![IpamConfig { subnet: Some(subnet.into()), range, ..IpamConfig::default() }],
+        ..NetworkSpec::default()
+    }
 }

@@ -1,13 +1,16 @@
 //! An application: what outlives its services and its releases.
 
 pub mod files;
+pub mod plan;
 pub mod points;
 pub mod policy;
 pub mod previews;
 pub mod release;
+pub mod revision;
 pub mod rights;
 pub mod storage;
 pub mod variables;
+pub mod wanted;
 
 use serde::{Deserialize, Serialize};
 

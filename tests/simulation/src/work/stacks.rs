@@ -8,8 +8,8 @@ use rand::Rng;
 use skep_backend::ControlError;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
-use skep_plan::{How, Prune};
 use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::plan::{How, Prune};
 use skep_stack::{Answer, Request, Revision, StackError, Stacks};
 
 use super::Client;

@@ -2,8 +2,8 @@
 //! specs alone would lose the Services and policies.
 
 use serde_json::{Value, json};
-use skep_plan::version_of;
 use skep_proto::model::kube::details::PodDetails;
+use skep_proto::model::stack::wanted::version_of;
 use skep_proto::model::{FileKind, ServiceMode, ServiceSpec};
 
 use super::Writer;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
-use skep_plan::version_of;
 use skep_proto::model::FileKind;
+use skep_proto::model::stack::wanted::version_of;
 
 use super::{InCluster, Object, metadata, names};
 use crate::export::Export;

@@ -21,11 +21,9 @@ use serde_json::{Map, Value, json};
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::fields::canonical;
 use skep_docker_json::requests;
-use skep_plan::{Wanted, with_names};
-use skep_proto::model::FileKind;
-use skep_proto::model::{Labels, ServiceSpec};
-use skep_proto::reference::full_image;
-use skep_proto::reference::without_digest;
+use skep_proto::model::stack::wanted::{Wanted, with_names};
+use skep_proto::model::{FileKind, Labels, ServiceSpec};
+use skep_proto::reference::{full_image, without_digest};
 
 use super::extension;
 use super::meta::DEFAULT;

@@ -4,13 +4,13 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use serde_json::Value;
-use skep_plan::{FileSeen, How, NetworkSeen, Observed, Plan, Prune, ServiceSeen, plan};
+use skep_core::apply::plan::{FileSeen, NetworkSeen, Observed, ServiceSeen, plan};
+use skep_proto::model::stack::plan::{How, Plan, Prune};
 
 use super::*;
 use crate::export::ExportedFile;
-use crate::fake;
 use crate::stack::{STACK_LABEL, Stack};
-use crate::{compose, kube};
+use crate::{compose, fake, kube};
 
 /// The cluster's objects of a stack. `number` is appended to names of secrets and configs, like after a change of their
 /// content.
@@ -85,7 +85,7 @@ fn an_exported_stack_applies_to_no_changes() {
         for number in ["", "-2"] {
             let (text, plan) = plan_again(&stack, number);
             let nothing = plan.is_empty() && plan.notes.is_empty() && plan.drift.is_empty() && plan.refusals.is_empty();
-            assert!(nothing, "{name}{number}: {plan}\n{text}");
+            assert!(nothing, "{name}{number}: {plan:?}\n{text}");
         }
     }
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use skep_manifest::Stack;
-use skep_plan::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
 use skep_proto::model::stack::storage::StorageKind;
+use skep_proto::model::stack::wanted::checkout::{Checkout, ClientPath, FileIdentity, ImportSource, PathKind};
 use skep_stack::inventory::Listed;
 
 use super::files::digests;
@@ -128,7 +128,7 @@ fn is_large(root: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use skep_plan::checkout::ServiceMounts;
+    use skep_proto::model::stack::wanted::checkout::ServiceMounts;
 
     use super::*;
 

@@ -7,6 +7,7 @@ use http::Method;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::de::DeserializeOwned;
 use skep_docker_json::credentials::Credentials;
+use skep_docker_json::stack::RevisionJson;
 use skep_proto::model::container::RegistryAuth;
 use skep_stack::release::ReleaseStatus;
 use skep_stack::settings::Values;
@@ -76,11 +77,12 @@ pub fn user_credentials(request: &Request) -> anyhow::Result<String> {
 
 /// The revisions of a stack, oldest first.
 pub async fn revisions(client: &Client, stack: &str) -> anyhow::Result<Vec<Revision>> {
-    get(client, &path(stack, "revisions")).await
+    let all: Vec<RevisionJson> = get(client, &path(stack, "revisions")).await?;
+    Ok(all.into_iter().map(|one| one.0).collect())
 }
 
 pub async fn last_revision(client: &Client, stack: &str) -> anyhow::Result<Option<Revision>> {
-    Ok(get::<Vec<Revision>>(client, &path(stack, "revisions?last=true")).await?.pop())
+    Ok(get::<Vec<RevisionJson>>(client, &path(stack, "revisions?last=true")).await?.pop().map(|last| last.0))
 }
 
 /// A daemon of an earlier release runs the pods of its time.

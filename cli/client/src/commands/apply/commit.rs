@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use http::StatusCode;
+use skep_docker_json::stack::WantedJson;
 use skep_manifest::Stack;
-use skep_plan::Wanted;
-use skep_plan::checkout::PathKind;
 use skep_proto::digest::Digest;
 use skep_proto::model::follow::{ApplyFlags, Cause, Phase};
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::stack::wanted::checkout::PathKind;
 use skep_stack::follow::{Failure, Order, Report};
 use skep_stack::{Answer, Request, ResolveImage};
 
@@ -112,7 +113,11 @@ fn result(given: &Request, planned: &Request, images: &Images, pulled: &[String]
     // These two depend on flags, which are given once.
     wanted.directives.pulls.clear();
     wanted.checkout = None;
-    Digest::of(serde_json::json!([wanted, given.contents, mounted, images.inputs(), pulled]).to_string().as_bytes())
+    Digest::of(
+        serde_json::json!([WantedJson(wanted), given.contents, mounted, images.inputs(), pulled])
+            .to_string()
+            .as_bytes(),
+    )
 }
 
 /// Reports the manager's answer, and fails if that is a refusal.

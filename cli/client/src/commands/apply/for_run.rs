@@ -102,7 +102,7 @@ pub async fn prepare(client: &Client, key: &str, environment: &project::Environm
 }
 
 async fn edits(client: &Client, inputs: &InputFlags, name: &str) -> anyhow::Result<Edits> {
-    let how = skep_plan::How::default();
+    let how = skep_proto::model::stack::plan::How::default();
     let (mut stack, last) = read(inputs, client, how, None).await.context(ADVICE)?;
     // Those of `skep stack deploy` have another meaning.
     if last.as_ref().is_none_or(|last| !last.wanted.directives.life_cycles.contains_key(name)) {

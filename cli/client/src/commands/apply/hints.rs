@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use skep_plan::Wanted;
 use skep_proto::command_line::quote;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::route::Tls;
+use skep_proto::model::stack::wanted::Wanted;
 
 /// Addresses that are listed at the end of an apply.
 const MAX_ADDRESSES: usize = 8;

@@ -11,7 +11,7 @@ use skep_manifest::compose::dotenv;
 use skep_manifest::compose::variables::EnvFile;
 use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
-use skep_plan::sources::{Environment, Sources};
+use skep_proto::model::stack::wanted::sources::{Environment, Sources};
 use skep_proto::text::matches;
 use skep_stack::sealed::{Vault, is_encrypted};
 use skep_stack::settings::Values;

@@ -23,15 +23,15 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
+use files::FileFlags;
+use inputs::reading_error;
 use skep_io::task::boxed;
 use skep_manifest::Stack;
-use skep_plan::directives::Pull;
-use skep_plan::{How, Loss, Prune};
+use skep_proto::model::stack::plan::{How, Loss, Prune};
+use skep_proto::model::stack::wanted::directives::Pull;
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, StackContext};
 
 use crate::client::{Client, is_forbidden};
-use files::FileFlags;
-use inputs::reading_error;
 pub use inputs::{InputFlags, compose_file, read_variables};
 use interrupt::Interrupt;
 use wait::{Show, Until};
@@ -302,7 +302,7 @@ async fn build_and_apply(
     production_dotenv::check(&stack, !command.no_build)?;
     let offers = command.files.offers(stack.checkout.as_ref())?;
     if let (Some(last), Some(_)) = (&last, &stack.checkout) {
-        let dropped = hints::dropped_hosts(&skep_plan::Wanted::from(&stack), &last.wanted);
+        let dropped = hints::dropped_hosts(&skep_proto::model::stack::wanted::Wanted::from(&stack), &last.wanted);
         may_drop(&dropped, command.how.output == Output::Text && !command.watch && crate::terminal::can_ask())?;
     }
     if !command.no_build {

@@ -10,18 +10,17 @@ use http::Method;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 use skep_docker_json::types::task::Task;
-use skep_plan::Wanted;
 use skep_proto::model::finding::Subject;
 use skep_proto::model::history::Failures;
 use skep_proto::model::stack::release::State;
+use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::top::Top;
 use skep_proto::text::printable;
 use skep_stack::release::{ReleaseStatus, ServiceStatus};
 use tokio::time::Instant;
 
 use super::{cluster, hints};
-use crate::client::output;
-use crate::client::{Client, encode, whole};
+use crate::client::{Client, encode, output, whole};
 
 pub const POLL: Duration = Duration::from_millis(200);
 /// The pause between two requests is a tenth of the time so far, from this to [`POLL`].

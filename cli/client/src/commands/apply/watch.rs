@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use http::StatusCode;
 use skep_manifest::Stack;
-use skep_plan::checkout::PathKind;
 use skep_proto::glob::Ignore;
+use skep_proto::model::stack::wanted::checkout::PathKind;
 use skep_stack::Request;
 
 use super::interrupt::{self, Interrupt};

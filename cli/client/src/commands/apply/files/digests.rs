@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use skep_plan::checkout::Digests;
 use skep_proto::digest::Digest;
 use skep_proto::model::sent_files::join;
+use skep_proto::model::stack::wanted::checkout::Digests;
 use skep_proto::model::survey::MAX_COMPARED_BYTES;
 
 use super::Source;

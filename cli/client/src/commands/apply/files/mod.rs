@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use skep_plan::checkout::Checkout;
 use skep_proto::model::sent_files::{Listing, Tracking, join};
+use skep_proto::model::stack::wanted::checkout::Checkout;
 use skep_proto::path::clean_absolute;
 use skep_stack::files::{Need, Offers};
 use skep_stack::{Answer, Request};

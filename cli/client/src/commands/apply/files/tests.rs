@@ -3,9 +3,9 @@ use std::hash::{DefaultHasher, Hasher};
 use std::os::unix::fs::symlink;
 
 use indicatif::ProgressBar;
-use skep_plan::checkout::ClientPath;
 use skep_proto::digest::Digest;
 use skep_proto::model::sent_files::{Content, MAX_BYTES, MAX_ENTRIES};
+use skep_proto::model::stack::wanted::checkout::ClientPath;
 use tempfile::TempDir;
 
 use super::cache::{Cache, Stamp};

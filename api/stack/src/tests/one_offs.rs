@@ -1,0 +1,57 @@
+use skep_backend::apply::Object;
+
+use crate::testing::Cluster;
+use crate::transactions::Transactions;
+use crate::{Request, kept_images};
+
+/// `app` sorts before `migrate`, which it waits for.
+fn file(release: u32) -> String {
+    let waits = "depends_on: {migrate: {condition: service_completed_successfully}}";
+    format!("services: {{app: {{image: 'x:{release}', {waits}}}, migrate: {{image: 'x:{release}'}}}}")
+}
+
+#[test]
+fn a_service_is_written_after_those_that_it_depends_on() {
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(1));
+    let changes = cluster.decide(&cluster.request(&file(2))).apply.unwrap().changes;
+    let services = changes.iter().filter(|change| change.service().is_some());
+    assert_eq!(Vec::from_iter(services.map(|change| &change.name)), ["demo_migrate", "demo_app"]);
+}
+
+#[test]
+fn a_rollback_names_older_secrets_and_can_keep_those_of_today() {
+    let file = |release: u32, key: &str| {
+        format!("services: {{app: {{image: 'x:{release}', secrets: [key]}}}}\nsecrets: {{key: {{environment: {key}}}}}")
+    };
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(1, "KEY"));
+    let mut request = cluster.request(&file(2, "KEY"));
+    request.contents[0].as_mut().unwrap().data.0 = b"rotated".to_vec();
+    cluster.run(request);
+    let note = "gets an older secret again (demo_key in place of demo_key-2); --keep-secrets keeps today's";
+    assert!(cluster.under_new_leader().roll_back(None).text.contains(note));
+
+    let revisions = cluster.history().revisions;
+    let kept = revisions[0].with_secrets_of(std::slice::from_ref(&cluster.service("demo_app").spec));
+    assert!(!cluster.run(Request::of_rollback(&kept, &revisions[1])).text.contains("older secret"));
+    let app = cluster.service("demo_app");
+    let container = &app.spec.task.containers[0];
+    assert_eq!((container.image.as_str(), container.secrets[0].name.as_str()), ("x:1", "demo_key-2"));
+}
+
+#[test]
+fn a_revision_has_the_digest_that_its_tag_stood_for() {
+    let (mut cluster, pinned) = (Cluster::new(), format!("x:latest@sha256:{}", "a".repeat(64)));
+    let mut apply = cluster.decide(&cluster.request("services: {app: {image: x}}")).apply.unwrap();
+    for change in &mut apply.changes {
+        if let Object::Service { spec, .. } = &mut change.wanted {
+            spec.task.containers[0].image.clone_from(&pinned);
+        }
+    }
+    kept_images::record(&mut apply, &*cluster.state());
+    cluster.write(&mut Transactions::of(apply, &*cluster.state()), usize::MAX).unwrap();
+    assert_eq!(kept_images::of_revisions(&*cluster.state()), [pinned.clone()].into());
+    let revision = cluster.history().revisions.remove(0);
+    assert_eq!(Request::of_rollback(&revision, &revision).wanted.images(), [pinned].into());
+}

@@ -1,0 +1,209 @@
+//! The release that an accepted apply begins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_cluster::apply::{Accepted, History, NewRelease, Proposal, Takeover};
+use skep_cluster::release::{
+    Earlier, Member, Replaced, STARTED, StoredRelease, beginnings, next_number, with_network_names,
+};
+use skep_cluster::state::ClusterState;
+use skep_proto::model::dependency::Condition;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::plan::{Plan, Step};
+use skep_proto::model::stack::release::{Part, Release, State};
+use skep_proto::model::task::RestartCondition;
+use skep_proto::model::{Service, ServiceSpec, Timestamp};
+use skep_proto::reference::Reference;
+use skep_proto::text::clip;
+
+/// A release has the number of its revision, unless it repeats one of 0.5.0 or before.
+#[derive(Clone, Copy)]
+pub struct Number {
+    pub revision: u64,
+    release: u64,
+    /// The stack has no revision. Releases that are left belong to one that was removed.
+    is_first: bool,
+}
+
+impl Number {
+    /// `same` is the last revision, if the apply only repeats it.
+    pub fn of(state: &dyn ClusterState, stack: &str, history: &History, same: Option<u64>) -> Self {
+        let (mut others, next, is_first) =
+            (StoredRelease::all(state, stack), next_number(state, stack), history.next_number() == 1);
+        let last = others.pop().map(|last| last.release);
+        // An undo of the stack's other files stays unknown to plans until a later number exists.
+        let hides_undo = |number| others.iter().any(|one| one.undo().is_some_and(|undo| undo.apply > Some(number)));
+        let new = if is_first { 1 } else { next.max(history.next_number()) };
+        let (revision, release) = match (same, last.filter(|last| Some(last.revision) == same)) {
+            (Some(same), None) => (same, next.max(same)),
+            (Some(same), Some(last)) if !hides_undo(last.number) => (same, last.number),
+            _ => (new, new),
+        };
+        Self { revision, release, is_first }
+    }
+}
+
+/// The open release that already does what an apply without changes asks for.
+pub fn running(state: &dyn ClusterState, stack: &str, revision: u64) -> Option<u64> {
+    let last = StoredRelease::all(state, stack).pop()?.release;
+    (last.state == State::Running && last.revision == revision).then_some(last.number)
+}
+
+pub fn release(
+    proposal: &Proposal<'_>,
+    plan: &Plan,
+    (accepted, number): (&Accepted, Number),
+    takeover: Takeover,
+    state: &dyn ClusterState,
+    now: Timestamp,
+) -> NewRelease {
+    let unwritten = |name: &str| match Member::of(state, name, now) {
+        Some(member) if member.is_rolled_back() => Part::RolledBackBefore,
+        Some(_) | None => Part::Awaited,
+    };
+    let mut release = Release {
+        number: number.release,
+        revision: number.revision,
+        source: clip(proposal.source).to_owned(),
+        services: accepted.awaited.iter().map(|name| (name.clone(), unwritten(name))).collect(),
+        // Swarm and Kubernetes undo nothing, and a rollback is never rolled back.
+        can_undo: (proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment)
+            && state.managers_support(Feature::Stacks),
+        ..Release::default()
+    };
+    let (mut replaced, mut removed) =
+        (BTreeMap::from_iter(takeover.replaced().map(|one| (one.key(), one))), Vec::new());
+    for step in &plan.steps {
+        replaced.extend(earlier(step, state).map(|one| (one.key(), one)));
+        match step {
+            Step::MakeService { name, .. } => {
+                release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Created)
+            }
+            Step::ChangeService { name, .. } => {
+                release.services.get_mut(name).into_iter().for_each(|part| *part = Part::Changed)
+            }
+            Step::RemoveService { name, .. } => removed.push(name),
+            _ => {}
+        }
+    }
+    // Files of one stack that share no service are released side by side.
+    let is_concerned = |name: &String| {
+        proposal.wanted.services.contains_key(name) || accepted.awaited.contains(name) || removed.contains(&name)
+    };
+    let has_data =
+        state.services().iter().any(|one| one.spec.annotations.is_of(&plan.stack) && one.spec.task.holds_data());
+    let all = StoredRelease::all(state, &plan.stack);
+    let is_replaced = |one: &StoredRelease| number.is_first || one.release.number == number.release;
+    let open = all.iter().filter(|one| one.release.state.is_open());
+    for other in open.filter(|one| is_replaced(one) || one.release.services.keys().any(is_concerned)) {
+        // A script may apply again as soon as it sees the tasks run.
+        let is_serving = state.release_status(other, now.after(STARTED)).is_serving;
+        if !is_replaced(other) {
+            release.supersedes.insert(other.release.number, is_serving);
+        }
+        // What has never served is nothing to return to. But with data, a single service that has worked counts too.
+        let has_served =
+            |name: &str| is_serving || (has_data && Member::of(state, name, now).is_some_and(|one| one.has_worked()));
+        let remaining = other
+            .release
+            .services
+            .iter()
+            .filter(|(name, _)| !removed.contains(name) && state.service_named(name).is_some());
+        for (name, part) in remaining {
+            let own = release.services.entry(name.clone()).or_insert_with(|| unwritten(name));
+            if !has_served(name)
+                && matches!((*own, *part), (Part::Awaited | Part::Changed, Part::Created | Part::Changed))
+            {
+                *own = *part;
+            }
+        }
+        replaced
+            .retain(|_, one| has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created));
+        let before =
+            Vec::from_iter(Replaced::all(state, other, proposal.read_replaced).into_iter().map(|(_, one)| one));
+        // Nor does one return whose storage has passed to a service that has served: both would write to it.
+        let served = other.release.services.keys().filter(|name| has_served(name));
+        let served = Vec::from_iter(served.filter_map(|name| state.service_named(name)));
+        let has_heir = |old: &ServiceSpec| {
+            served.iter().map(|service| &service.spec).any(|new| {
+                let name = &new.annotations.name;
+                let was = before.iter().filter_map(Replaced::service).find(|was| was.annotations.name == *name);
+                let is_created = other.release.services.get(name) == Some(&Part::Created);
+                new.task.shares_storage(&old.task) && was.map_or(is_created, |was| !was.task.shares_storage(&old.task))
+            })
+        };
+        let inherited = before.iter().filter(|one| !has_served(&one.name) && !one.service().is_some_and(has_heir));
+        replaced.extend(inherited.map(|one| (one.key(), one.clone())));
+    }
+    let replaced = Vec::from_iter(replaced.into_values());
+    if release.can_undo || proposal.wanted.is_rollback {
+        release.one_offs = one_offs(&release, plan, &replaced, state);
+    }
+    let replaced = if release.can_undo { replaced } else { Vec::new() };
+    NewRelease { stack: plan.stack.clone(), release, replaced, seen: beginnings(&all), is_first: number.is_first }
+}
+
+/// See [`Release::one_offs`]. A file does not say what runs only once, so this goes by what the service has done.
+fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn ClusterState) -> BTreeSet<String> {
+    let mut present = state.services();
+    present.retain(|one| one.spec.annotations.is_of(&plan.stack));
+    // A first release has nothing to undo, and fails with any of its services.
+    if present.is_empty() && replaced.is_empty() {
+        return BTreeSet::new();
+    }
+    let mut specs = BTreeMap::from_iter(present.iter().map(|one| (&one.spec.annotations.name, &one.spec)));
+    specs.extend(plan.written());
+    let dependencies = specs.values().flat_map(|spec| spec.dependencies());
+    let awaited = dependencies.filter(|one| one.condition != Condition::Started);
+    let awaited = BTreeSet::from_iter(awaited.map(|one| &one.service));
+    let running = BTreeSet::from_iter(replaced.iter().filter_map(|one| match &one.earlier {
+        Earlier::Service { was_running: true, .. } => Some(one.name.clone()),
+        Earlier::Container { found, .. } => Some(format!("{}_{}", plan.stack, found.service.as_ref()?)),
+        Earlier::Service { .. } | Earlier::Network(_) => None,
+    }));
+    let removed =
+        replaced.iter().filter(|one| running.contains(&one.name) && !release.services.contains_key(&one.name));
+    let removed = Vec::from_iter(removed.filter_map(Replaced::service).map(program));
+    let earlier =
+        BTreeSet::from_iter(StoredRelease::all(state, &plan.stack).into_iter().flat_map(|one| one.release.one_offs));
+    let is_one_off = |name: &String, spec: &ServiceSpec| {
+        let service = state.service_named(name);
+        let replaces_server = running.contains(name)
+            || service.as_ref().map_or_else(|| removed.contains(&program(spec)), |one| is_running(one, state));
+        let has_run_once =
+            earlier.contains(name) || service.is_some_and(|one| super::one_offs::has_completed(&one, state));
+        let may_end = match spec.task.restart.as_ref().map(|policy| policy.condition).unwrap_or_default() {
+            RestartCondition::None => true,
+            RestartCondition::OnFailure => has_run_once,
+            RestartCondition::Any => false,
+        };
+        !awaited.contains(name) && (spec.mode.is_job() || (may_end && !replaces_server && !spec.is_exposed()))
+    };
+    release.services.keys().filter(|name| specs.get(name).is_some_and(|spec| is_one_off(name, spec))).cloned().collect()
+}
+
+/// What a renamed service keeps: the repository of its image, and its command.
+fn program(spec: &ServiceSpec) -> Option<(String, &[String], &[String])> {
+    let container = spec.task.containers.first()?;
+    Some((container.image.parse::<Reference>().ok()?.name(), &container.command, &container.args))
+}
+
+fn is_running(service: &Service, state: &dyn ClusterState) -> bool {
+    !super::one_offs::has_completed(service, state)
+        && !service.spec.mode.is_job()
+        && state.rollout(service, state.now()).ready > 0
+}
+
+fn earlier(step: &Step, state: &dyn ClusterState) -> Option<Replaced> {
+    let (name, earlier) = match step {
+        Step::ChangeService { name, .. } | Step::RemoveService { name, .. } => {
+            let service = state.service_named(name)?;
+            let spec = Box::new(with_network_names(&service.spec, state));
+            let has_completed = super::one_offs::has_completed(&service, state);
+            (name, Earlier::Service { spec, has_completed, was_running: is_running(&service, state) })
+        }
+        Step::RemoveNetwork { name, id } => (name, Earlier::Network(state.network(id.parse().ok()?)?.spec.clone())),
+        _ => return None,
+    };
+    Some(Replaced { name: name.clone(), earlier })
+}

@@ -1,0 +1,55 @@
+//! What only the cluster can see of an environment's separation: the stacks beside it.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use skep_cluster::apply::History;
+use skep_cluster::stack_storage;
+use skep_cluster::state::ClusterState;
+use skep_proto::model::document::Unreadable;
+use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::wanted::Wanted;
+
+/// Why an environment would take over another stack, or its data. `--force` overrides these.
+pub fn refusals(wanted: &Wanted, history: &History, state: &dyn ClusterState) -> Result<Vec<Refusal>, Unreadable> {
+    let Some(environment) = wanted.environment() else {
+        return Ok(Vec::from_iter(history.last_wanted().and_then(|last| lost_hosts(wanted, last))));
+    };
+    let (stack, name, mut all) = (&wanted.name, &environment.name, Vec::new());
+    if history.last().is_some_and(|last| last.wanted.environment().is_none()) {
+        let message = format!("the stack {stack} exists, and is no environment: --force makes it {name}");
+        all.push(Refusal { about: stack.clone(), message });
+    }
+    let (known, others) = (stack_storage::known(state, stack)?.entries, stack_storage::of_others(state, stack));
+    for storage in super::storage::record_after(wanted, state)?.entries {
+        let is_among = |entries: &[_]| entries.iter().any(|other| storage.has_data_of(other));
+        if is_among(&others) && !is_among(&known) {
+            let message = format!(
+                "{} has the data of another stack: give {name} its own, in the variable or file that names it; --force \
+                 shares it",
+                storage.name
+            );
+            all.push(Refusal { about: storage.name, message });
+        }
+    }
+    Ok(all)
+}
+
+/// `--env-file .env.staging` without a stack of its own.
+fn lost_hosts(wanted: &Wanted, last: &Wanted) -> Option<Refusal> {
+    let files = |one: &Wanted| {
+        let paths = one.sources.as_ref()?.env_files.iter().flatten();
+        Some(Vec::from_iter(paths.filter_map(|path| Path::new(path).file_name()).map(ToOwned::to_owned)))
+    };
+    let hosts = |one: &Wanted| {
+        BTreeSet::from_iter(one.services.values().flat_map(|spec| spec.routes()).map(|route| route.host.clone()))
+    };
+    let (stack, present, new) = (&wanted.name, hosts(last), hosts(wanted));
+    let host = present.first()?;
+    let is_other = files(wanted)? != files(last)? && !new.is_empty() && present.is_disjoint(&new);
+    let message = format!(
+        "with these other files of variables, {stack} would no longer serve {host}: for a second environment, run \
+         `skep apply -e NAME`; --force changes this stack"
+    );
+    is_other.then(|| Refusal { about: stack.clone(), message })
+}

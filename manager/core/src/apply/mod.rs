@@ -1,0 +1,241 @@
+//! Decides an apply of a stack: the plan for the user, and the changes for the store.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `storage` | what the mounts of a Compose file become, before the plan |
+//! | `observe`, `plan` | which objects change, from the files, the cluster and the last revision |
+//! | `writers`, `environments` | whether two services, or two stacks, would write to the same data |
+//! | `one_offs` | which migrations and jobs run again |
+//! | `order`, `trial` | an order of the changes that the admission accepts |
+//! | `begin` | the release: what it waits for, takes over, and keeps for an undo |
+
+mod begin;
+mod environments;
+mod first_start;
+mod observe;
+pub(crate) mod one_offs;
+mod order;
+pub mod plan;
+pub(crate) mod storage;
+mod trial;
+mod writers;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_cluster::apply::{
+    Accepted, Apply, Base64, Change, Decision, History, Object, Proposal, Remarks, digest, successors,
+};
+use skep_cluster::state::ClusterState;
+use skep_proto::labels::FILE_LABEL;
+use skep_proto::model::document::Unreadable;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::secret::EMPTY_LABEL;
+use skep_proto::model::service::UpdateState;
+use skep_proto::model::stack::StackChange;
+use skep_proto::model::stack::plan::{Loss, Plan, Refusal, Step};
+use skep_proto::model::stack::revision::{Revision, are_same};
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::{Config, Dialect, Document, FileKind, ServiceSpec};
+
+use self::plan::{Observed, plan, remembered};
+
+/// See [`ClusterState::decide_apply`].
+pub(crate) fn decide(
+    proposal: &Proposal<'_>,
+    mut history: History,
+    mut remarks: Remarks,
+    state: &dyn ClusterState,
+) -> Result<Decision, Unreadable> {
+    let wanted = proposal.wanted;
+    let observed = observe::observe(state, wanted, proposal.contents, &history);
+    let mut plan = whole_plan(proposal, (&history, &observed), &mut remarks, state)?;
+    let mut warnings = trial::check(&mut plan, wanted, state);
+    let (mut changes, mut invalid) = (Vec::new(), Vec::new());
+    for step in &plan.steps {
+        match change_for(step, proposal, state) {
+            Ok(change) => changes.push(change),
+            Err(refusal) => invalid.push(refusal),
+        }
+    }
+    let completed =
+        proposal.completed.cloned().unwrap_or_else(|| one_offs::restored_one_offs(wanted, &history.revisions));
+    order::prepare(&mut changes, wanted.returns(), &completed);
+    let missing = observe::missing(state, wanted, &plan);
+    // A trial would only show the consequences of these refusals.
+    if missing.is_empty() && invalid.is_empty() {
+        warnings.extend(trial::try_out(&mut changes, &mut plan, wanted, state));
+    }
+    warnings.extend(first_start::warnings(&plan).into_iter().chain(hidden_services(state, wanted)));
+    let losses = Loss::unaccepted(&plan.losses, proposal.accepted_losses);
+    let refusals = [missing, plan.refusals.clone(), invalid, losses].concat();
+    let (stack, storage) = (state.stack(&wanted.name)?, storage::record_after(wanted, state)?);
+    if proposal.dry_run || !refusals.is_empty() || (proposal.stop_at_doubts && !plan.doubts.is_empty()) {
+        return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
+    }
+    let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone() };
+    if state.managers_support(Feature::Stacks) && stack.clone().with(change.clone()) != stack {
+        changes.insert(0, Change::new(&wanted.name, Object::Stack(Box::new(change))));
+    }
+    changes.extend(history.obsolete.iter().map(|config| removal(config)));
+    let whole = remembered(wanted, &plan, &observed);
+    // The same files again succeed only when their release does. Retries share a revision, or they would displace the
+    // good ones.
+    let last = history.last().filter(|last| are_same(&last.wanted, &whole));
+    let mut accepted = awaited(wanted, &plan, last, state);
+    accepted.awaited.retain(|name| one_offs::gets_tasks(name, &plan, &completed, state));
+    let same = last.filter(|last| plan.is_empty() || last.failed).map(|last| last.number);
+    let number = begin::Number::of(state, &wanted.name, &history, same);
+    accepted.revision = number.revision;
+    let revision = (Some(number.revision) != same).then(|| Revision {
+        number: number.revision,
+        source: proposal.source.to_owned(),
+        author: remarks.author,
+        is_for_run: wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_for_run),
+        is_amendment: wanted.is_amendment,
+        wanted: whole,
+        completed_before: one_offs::completed(history.last(), state),
+        ..Revision::default()
+    });
+    let mut unneeded = Vec::new();
+    if let Some(revision) = &revision {
+        let displaced = history.push(revision.clone());
+        changes.extend(displaced.iter().map(|config| removal(config)));
+        unneeded = if displaced.is_empty() { unneeded } else { unneeded_files(proposal, &history, observed) };
+    }
+    let writes = !changes.is_empty() || revision.is_some();
+    accepted.release = if writes { None } else { begin::running(state, &wanted.name, accepted.revision) };
+    let apply = (writes || (accepted.release.is_none() && !accepted.awaited.is_empty())).then(|| {
+        let release = begin::release(proposal, &plan, (&accepted, number), remarks.takeover, state, state.now());
+        Apply { release, revision, changes, unneeded }
+    });
+    Ok(Decision { plan, refusals, warnings, accepted: Some(accepted), apply })
+}
+
+/// See [`ClusterState::new_images`].
+pub(crate) fn new_images(
+    proposal: &Proposal<'_>,
+    history: &History,
+    state: &dyn ClusterState,
+) -> BTreeMap<String, String> {
+    let wanted = proposal.wanted;
+    let observed = observe::observe(state, wanted, proposal.contents, history);
+    let image = |step: Step| match step {
+        Step::MakeService { name, spec, .. } => Some((name, spec)),
+        // Sent files are added to the specs later.
+        Step::ChangeService { name, spec, mut difference, replaces_tasks: true, .. } => {
+            difference.new.task.force_update = difference.old.task.force_update;
+            observed.replaces_tasks(&difference.without_sent_files()).then_some((name, spec))
+        }
+        _ => None,
+    };
+    let specs = plan(wanted, &observed, proposal.how).steps.into_iter().filter_map(image);
+    let specs = specs.filter(|(name, _)| wanted.dialect_of(name) == Dialect::Compose && !wanted.is_rollback);
+    specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect()
+}
+
+/// The comparison of the specs, with what the API has remarked and what follows from the tasks and the storage.
+fn whole_plan(
+    proposal: &Proposal<'_>,
+    (history, observed): (&History, &Observed),
+    remarks: &mut Remarks,
+    state: &dyn ClusterState,
+) -> Result<Plan, Unreadable> {
+    let wanted = proposal.wanted;
+    let mut plan = plan(wanted, observed, proposal.how);
+    let networks = remarks.networks.drain(..);
+    plan.steps.splice(..0, networks.map(|spec| Step::MakeNetwork { name: spec.annotations.name.clone(), spec }));
+    plan.notes.append(&mut remarks.notes);
+    plan.refusals.append(&mut remarks.refusals);
+    remarks.misdirected.retain(|refusal| plan.steps.iter().any(|step| keeps_program(step, &refusal.about)));
+    plan.refusals.append(&mut remarks.misdirected);
+    plan.losses.append(&mut remarks.losses);
+    let variables = plan::variables::losses(wanted, observed).into_iter();
+    plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
+    writers::check(&mut plan, proposal, state);
+    if !proposal.how.force {
+        plan.refusals.extend(environments::refusals(wanted, history, state)?);
+    }
+    one_offs::complete(&mut plan, wanted, observed, state);
+    Ok(plan)
+}
+
+fn removal(config: &Config) -> Change {
+    Change::new(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()))
+}
+
+/// The removals of secrets and configs that the plan would have if it had been made with `history`.
+fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed) -> Vec<Change> {
+    let steps = plan(proposal.wanted, &Observed { held: observe::held(history), ..observed }, proposal.how).steps;
+    let removal = |step| match step {
+        Step::RemoveFile { kind, name, id } => Some(Change::new(name, Object::NoFile(kind, id))),
+        _ => None,
+    };
+    steps.into_iter().filter_map(removal).collect()
+}
+
+/// Whether the service will listen on the same ports as now. Its tasks may be replaced for a port of their node alone.
+fn keeps_program(step: &Step, service: &str) -> bool {
+    let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
+    name == service && !(*replaces_tasks && difference.is_of_task())
+}
+
+/// The services to wait for. `same` is the last revision, if the files are as they were then.
+fn awaited(wanted: &Wanted, plan: &Plan, same: Option<&Revision>, state: &dyn ClusterState) -> Accepted {
+    let is_retry = same.is_some_and(|same| same.failed);
+    let is_unfinished = |name: &str| {
+        let update = state.service_named(name).and_then(|service| Some(service.update_status.as_ref()?.state));
+        same.is_some() && plan.drift.is_empty() && matches!(update, Some(UpdateState::Updating | UpdateState::Paused))
+    };
+    let written = BTreeSet::from_iter(plan.written().map(|(name, _)| name));
+    // A task in the network namespace of another one is replaced with it.
+    let joins_written =
+        |spec: &ServiceSpec| spec.task.shared_network().is_some_and(|owner| written.contains(&owner.to_owned()));
+    let others = wanted.services.iter().filter(|(name, spec)| is_retry || is_unfinished(name) || joins_written(spec));
+    let awaited = others.map(|(name, _)| name).chain(written.iter().copied()).cloned().collect();
+    Accepted { is_retry, awaited, ..Accepted::default() }
+}
+
+fn change_for(step: &Step, proposal: &Proposal<'_>, state: &dyn ClusterState) -> Result<Change, Refusal> {
+    Ok(match step {
+        Step::MakeNetwork { name, spec } => Change::new(name, Object::Network(proposal.rules.network(spec)?)),
+        Step::MakeFile { kind, name, file } => {
+            let file = new_file(*kind, name, *file, proposal);
+            Change::new(name, file.map_err(|message| Refusal { about: name.clone(), message })?)
+        }
+        Step::MakeService { name, spec, .. } | Step::ChangeService { name, spec, .. } => {
+            let (spec, present) = (Box::new(proposal.rules.service(spec)?), state.service_named(name));
+            let replaces = present.as_ref().map(|present| Base64(digest(&present.spec)));
+            let successors = present.map(|present| successors(&present)).unwrap_or_default();
+            Change::new(name, Object::Service { spec, replaces, successors })
+        }
+        Step::SetNamespace { name, pods, .. } => {
+            Change::new(name, pods.clone().map_or(Object::NoNamespace {}, Object::Namespace))
+        }
+        Step::RemoveService { name, id } => Change::new(name, Object::NoService(id.clone())),
+        Step::RemoveNetwork { name, id } => Change::new(name, Object::NoNetwork(id.clone())),
+        Step::RemoveFile { kind, name, id } => Change::new(name, Object::NoFile(*kind, id.clone())),
+    })
+}
+
+fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>) -> Result<Object, String> {
+    let (word, limit) = (kind.word(), kind.limit());
+    let content = proposal.contents.get(position).cloned().flatten();
+    let mut content = content.ok_or_else(|| format!("the request has no content for the {word} {name}"))?;
+    if content.data.0.len() >= limit {
+        return Err(format!("the {word} {name} has {} bytes, and must have less than {limit}", content.data.0.len()));
+    }
+    content.labels.insert(FILE_LABEL.to_owned(), proposal.wanted.files[position].key.clone());
+    content.labels.extend(content.data.0.is_empty().then(|| (EMPTY_LABEL.to_owned(), "true".to_owned())));
+    Ok(Object::File(kind, content))
+}
+
+/// Warnings for the Services of the files whose names kubectl has too.
+fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
+    let all = wanted.namespaces.iter().flatten();
+    let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
+    let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());
+    let warning = |(namespace, name)| {
+        format!("the Service {name} has no effect while kubectl has one: kubectl delete service {name} -n {namespace}")
+    };
+    hidden.map(warning).collect()
+}

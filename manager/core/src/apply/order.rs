@@ -1,0 +1,52 @@
+//! The order in which an apply writes its services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_cluster::apply::{Change, Restore};
+
+/// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
+/// find a condition met by the other's old one. Those with pre-deploy steps come as early as they can, so that the others
+/// find the steps that they wait for.
+pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<String>) {
+    for services in changes.chunk_by_mut(Change::is_like).filter(|alike| alike[0].service().is_some()) {
+        let depths =
+            depths(services.iter().map(|one| (one.name.clone(), one.dependencies().cloned().collect())).collect());
+        services.sort_by_key(|one| depths.get(&one.name).copied().unwrap_or(usize::MAX));
+        let mut first = BTreeSet::new();
+        for one in services.iter().rev() {
+            if first.contains(&one.name) || one.service().is_some_and(|spec| !spec.task.pre_deploy.is_empty()) {
+                first.extend(one.dependencies().chain([&one.name]).cloned());
+            }
+        }
+        services.sort_by_key(|one| !first.contains(&one.name));
+        if is_rollback {
+            for one in services.iter_mut() {
+                one.restore = Some(Restore { has_completed: completed.contains(&one.name) });
+            }
+        }
+    }
+}
+
+/// The length of the longest chain of dependencies below each service. Those in a cycle have none.
+fn depths(waits: BTreeMap<String, Vec<String>>) -> BTreeMap<String, usize> {
+    let (mut left, mut waited) = (BTreeMap::new(), BTreeMap::<&String, Vec<&String>>::new());
+    for (name, others) in &waits {
+        let others = Vec::from_iter(others.iter().filter(|other| waits.contains_key(*other)));
+        left.insert(name, others.len());
+        others.into_iter().for_each(|other| waited.entry(other).or_default().push(name));
+    }
+    let mut level = Vec::from_iter(left.iter().filter(|(_, count)| **count == 0).map(|(name, _)| *name));
+    let (mut depths, mut depth) = (BTreeMap::new(), 0);
+    while !level.is_empty() {
+        for name in std::mem::take(&mut level) {
+            depths.insert(name.clone(), depth);
+            for other in waited.remove(name).unwrap_or_default() {
+                let count = left.entry(other).or_insert(1);
+                *count -= 1;
+                level.extend((*count == 0).then_some(other));
+            }
+        }
+        depth += 1;
+    }
+    depths
+}

@@ -1,0 +1,59 @@
+//! The manager's review of each service of a release, as refusals, notes and warnings of the plan.
+
+use std::collections::BTreeSet;
+
+use skep_cluster::state::ClusterState;
+use skep_proto::model::Dialect;
+use skep_proto::model::node::Allowance;
+use skep_proto::model::stack::plan::{Plan, Refusal, Step};
+use skep_proto::model::stack::wanted::Wanted;
+
+/// `after` has the whole release. Returns warnings.
+pub fn add_to(
+    plan: &mut Plan,
+    wanted: &Wanted,
+    (before, after): (&dyn ClusterState, &dyn ClusterState),
+) -> Vec<String> {
+    let (mut warnings, mut lacking) = (Vec::new(), Vec::new());
+    for step in &plan.steps {
+        let (Step::MakeService { name, .. } | Step::ChangeService { name, .. } | Step::RemoveService { name, .. }) =
+            step
+        else {
+            continue;
+        };
+        let [old, new] = [before, after].map(|state| state.service_named(name));
+        let review = after.review(old.as_ref().map(|old| &old.spec), new.as_ref().map(|new| &new.spec));
+        plan.notes.extend(review.notes);
+        warnings.extend(review.warnings);
+        // The way back to an earlier release stays open.
+        if wanted.returns() {
+            warnings.extend(review.faults);
+        } else {
+            plan.refusals.extend(review.faults.into_iter().map(|message| Refusal { about: name.clone(), message }));
+        }
+        // Under Swarm and Kubernetes, tasks wait for such a node.
+        if wanted.dialect_of(name) == Dialect::Compose && !wanted.is_rollback {
+            lacking.extend(review.lacking.map(|(node, missing)| (name, node, missing)));
+        }
+    }
+    for (name, node, missing) in &lacking {
+        let all = words(lacking.iter().filter(|other| other.1 == *node).flat_map(|other| &other.2));
+        let message = format!(
+            "the service {name} needs a node that allows {}, which can give it control of that node: \
+             `skep node policy {node} --allow {all}`",
+            words(missing.iter())
+        );
+        plan.allowances
+            .nodes
+            .entry(node.clone())
+            .or_default()
+            .extend(missing.iter().map(|what| what.as_str().to_owned()));
+        plan.allowances.refusals += 1;
+        plan.refusals.push(Refusal { about: (*name).clone(), message });
+    }
+    warnings
+}
+
+fn words<'a>(all: impl Iterator<Item = &'a Allowance>) -> String {
+    Vec::from_iter(BTreeSet::from_iter(all).into_iter().map(|what| what.as_str())).join(",")
+}

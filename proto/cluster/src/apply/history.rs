@@ -1,0 +1,70 @@
+//! The revisions of a stack, as a plan reads them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_proto::model::stack::release::State;
+use skep_proto::model::stack::revision::Revision;
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::{Config, ServiceSpec};
+
+/// Older revisions are deleted.
+const MAX_REVISIONS: usize = 10;
+
+#[derive(Debug, Default)]
+pub struct History {
+    /// Complete revisions, oldest first.
+    pub revisions: Vec<Revision>,
+    /// The stack as it may be after an incomplete apply or an undo.
+    pub attempt: Option<Wanted>,
+    /// By service, its spec at the last apply, with the cluster's values in the [unsettled](Wanted::unsettled) fields.
+    pub unsettled: BTreeMap<String, ServiceSpec>,
+    /// The configs that store each revision, also an incomplete one.
+    pub configs: BTreeMap<u64, Vec<Arc<Config>>>,
+    /// The configs that the next apply removes.
+    pub obsolete: Vec<Arc<Config>>,
+}
+
+impl History {
+    /// The stack at the last apply, complete or not.
+    pub fn last_wanted(&self) -> Option<&Wanted> {
+        self.attempt.as_ref().or(self.last().map(|last| &last.wanted))
+    }
+
+    /// 0 without a revision.
+    pub fn last_number(&self) -> u64 {
+        self.last().map_or(0, |last| last.number)
+    }
+
+    pub fn last(&self) -> Option<&Revision> {
+        self.revisions.last()
+    }
+
+    pub fn next_number(&self) -> u64 {
+        self.configs.keys().next_back().map_or(1, |last| last.saturating_add(1))
+    }
+
+    /// Whether it had a value only in releases that have been undone as a whole.
+    pub fn is_variable_undone(&self, name: &str) -> bool {
+        let is_undone = |one: &Revision| {
+            !one.is_partly_replaced
+                && matches!(&one.state, Some(State::Undone(failure)) if failure.undo.kept.is_empty())
+        };
+        let has_value = |one: Option<&Revision>| Some(one?.wanted.directives.variables.as_ref()?.set.contains(name));
+        has_value(self.revisions.last()) == Some(true)
+            && has_value(self.revisions.iter().rfind(|one| !is_undone(one))) == Some(false)
+    }
+
+    /// Adds a revision. Returns the configs of the oldest ones, which make room for it. Failures never displace the last
+    /// good one.
+    pub fn push(&mut self, revision: Revision) -> Vec<Arc<Config>> {
+        let good =
+            self.revisions.iter().rfind(|one| !one.failed && one.state != Some(State::Running)).map(|one| one.number);
+        let excess = (self.configs.len() + 1).saturating_sub(MAX_REVISIONS);
+        let oldest = Vec::from_iter(self.configs.keys().copied().filter(|number| Some(*number) != good).take(excess));
+        let dropped = oldest.iter().filter_map(|number| self.configs.remove(number)).flatten().collect();
+        self.revisions.retain(|kept| self.configs.contains_key(&kept.number));
+        self.revisions.push(revision);
+        dropped
+    }
+}

@@ -1,0 +1,140 @@
+//! What an API proposes as an apply of a stack, and what the managers' core decides about it.
+
+mod change;
+mod files;
+mod history;
+mod storage;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use skep_proto::model::document::Kind;
+use skep_proto::model::kube::applied::AppliedPods;
+use skep_proto::model::stack::plan::{How, Loss, Plan, Refusal};
+use skep_proto::model::stack::release::Release;
+use skep_proto::model::stack::revision::Revision;
+use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::{NetworkSpec, ServiceSpec};
+
+pub use self::change::{Change, Object, Outdated, Restore, digest, successors};
+pub use self::files::{File, FileContent, files};
+pub use self::history::History;
+pub use self::storage::{Beside, EmptyStart, Facts, NodePath, Resolved, Takeover};
+use crate::release::{Beginnings, ReadReplaced, Replaced};
+use crate::state::ClusterState;
+
+pub struct Proposal<'a> {
+    pub wanted: &'a Wanted,
+    /// The content of [`Wanted::files`], by position; `None` for those that must exist.
+    pub contents: &'a [Option<FileContent>],
+    /// Names of the files or the revision, for the history.
+    pub source: &'a str,
+    pub how: How,
+    /// Only make the plan.
+    pub dry_run: bool,
+    /// Only make the plan if it has [doubts](Plan::doubts).
+    pub stop_at_doubts: bool,
+    pub accepted_losses: &'a BTreeSet<String>,
+    /// Of a restore: the one-offs that had completed when its data was saved.
+    pub completed: Option<&'a BTreeSet<String>>,
+    pub rules: &'a dyn SpecRules,
+    pub read_replaced: ReadReplaced,
+}
+
+/// What the API demands of every spec that it writes. A merge with manual changes can produce one that no client has sent.
+pub trait SpecRules {
+    /// Returns the spec with its registry credentials.
+    fn service(&self, spec: &ServiceSpec) -> Result<ServiceSpec, Refusal>;
+    fn network(&self, spec: &NetworkSpec) -> Result<NetworkSpec, Refusal>;
+}
+
+/// What the API has found out before the plan, from nodes, registries and backup targets.
+#[derive(Debug, Default)]
+pub struct Remarks {
+    pub notes: Vec<String>,
+    pub refusals: Vec<Refusal>,
+    /// About routes to ports on which the present tasks do not listen. They count if the service keeps its program.
+    pub misdirected: Vec<Refusal>,
+    pub losses: Vec<Loss>,
+    pub warnings: Vec<String>,
+    pub takeover: Takeover,
+    /// External networks that the apply creates.
+    pub networks: Vec<NetworkSpec>,
+    /// For the revision.
+    pub author: Option<String>,
+}
+
+pub struct Decision {
+    pub plan: Plan,
+    /// If there are any, nothing is changed.
+    pub refusals: Vec<Refusal>,
+    pub warnings: Vec<String>,
+    /// `None` if only the plan was made.
+    pub accepted: Option<Accepted>,
+    /// `None` if there is nothing to write.
+    pub apply: Option<Apply>,
+}
+
+/// Clients are sent it, so fields may only be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Accepted {
+    /// The number of the release that it has begun; `None` if there is nothing to do.
+    pub apply: Option<u64>,
+    /// The release to watch: that of the apply, or an open one of the same files. A daemon of 0.4.0 has none.
+    pub release: Option<u64>,
+    /// The revision that the stack has afterwards.
+    pub revision: u64,
+    /// That revision exists, and is marked as failed.
+    pub is_retry: bool,
+    /// Names of the services that must converge before the apply counts as a success.
+    pub awaited: BTreeSet<String>,
+}
+
+pub struct Apply {
+    pub release: NewRelease,
+    /// `None` if the files are those of the last revision.
+    pub revision: Option<Revision>,
+    /// In an order that works.
+    pub changes: Vec<Change>,
+    /// Removals of the secrets and configs that only the revisions needed which it displaces.
+    pub unneeded: Vec<Change>,
+}
+
+pub struct NewRelease {
+    pub stack: String,
+    pub release: Release,
+    /// What an undo puts back.
+    pub replaced: Vec<Replaced>,
+    /// Of the releases that it was planned with.
+    pub seen: Beginnings,
+    pub is_first: bool,
+}
+
+/// Bytes that are text in JSON.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Base64(pub Vec<u8>);
+
+impl Serialize for Base64 {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&BASE64_STANDARD.encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Base64 {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = BASE64_STANDARD.decode(String::deserialize(deserializer)?);
+        bytes.map(Self).map_err(|_| serde::de::Error::custom("the content is not base64"))
+    }
+}
+
+/// What the stack has added to namespaces, and what other stacks have added to those that it wants. A document
+/// that cannot be read counts as missing, and is written again.
+pub fn applied_pods(state: &dyn ClusterState, wanted: &Wanted) -> BTreeMap<String, AppliedPods> {
+    let all = state.documents(&Kind::Applied.prefix());
+    let all = all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.read::<AppliedPods>().ok()?)));
+    let is_wanted = |name: &String| wanted.namespaces.as_ref().is_some_and(|all| all.contains_key(name));
+    all.filter(|(name, pods)| pods.stack == wanted.name || is_wanted(name)).collect()
+}

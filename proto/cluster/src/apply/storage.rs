@@ -1,0 +1,170 @@
+//! What the storage of a Compose file is decided from, and the decision.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use skep_proto::model::stack::plan::{Loss, Refusal};
+use skep_proto::model::stack::wanted::checkout::Digests;
+use skep_proto::model::survey::{FoundContainer, Survey, SurveyQuery};
+use skep_proto::model::{NodeId, ServiceSpec};
+
+use super::Remarks;
+use crate::release::{Earlier, Replaced};
+
+/// What the cluster's state does not say.
+#[derive(Debug, Clone, Default)]
+pub struct Facts {
+    /// Without the nodes that have not answered.
+    pub surveys: BTreeMap<NodeId, Survey>,
+    /// The services whose tasks the apply creates or replaces anyway, with the volumes of their images if those are known.
+    pub replaced: BTreeMap<String, Option<Vec<String>>>,
+    /// The volumes of the images that services have now, where their tasks may have some without a name.
+    pub present: BTreeMap<String, Option<Vec<String>>>,
+}
+
+#[derive(Debug, Default)]
+pub struct Resolved {
+    /// The changed specs, by name.
+    pub services: BTreeMap<String, ServiceSpec>,
+    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
+    pub refusals: Vec<Refusal>,
+    pub empty_starts: Vec<EmptyStart>,
+    pub takeover: Takeover,
+    pub node_paths: Vec<NodePath>,
+    /// The images for [`Facts::present`], by service.
+    pub present_images: BTreeMap<String, String>,
+    /// What the result depends on. Without a survey it is provisional.
+    pub query: SurveyQuery,
+}
+
+/// A relative path that is a folder or file of a node.
+#[derive(Debug, Clone)]
+pub struct NodePath {
+    /// As the Compose file has it.
+    pub path: String,
+    /// Of the client's files.
+    pub digests: Digests,
+    /// A service that mounts it.
+    pub service: String,
+    /// The path on its nodes; without nodes if that is the client's.
+    pub source: String,
+    pub nodes: BTreeSet<NodeId>,
+}
+
+/// A start on empty or outdated storage beside data or backups.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EmptyStart {
+    pub service: String,
+    /// Of the storage, as the file has it.
+    pub name: String,
+    pub beside: Beside,
+}
+
+/// Where the data is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Beside {
+    /// The target had other storage, which is in `place`.
+    Renamed {
+        target: String,
+        old: String,
+        place: String,
+    },
+    /// On a node where these services cannot run.
+    OutOfReach {
+        node: String,
+        services: String,
+    },
+    SilentNodes(String),
+    /// This path of a node, which no longer exists.
+    Missing(String),
+    /// This volume, which seems to have a path below it.
+    Unrecorded(String),
+    /// In volumes that end with the present tasks.
+    Unnamed,
+    /// This path of a node, which the client lacks.
+    Folder(String),
+    /// In an anonymous volume that this container has written since an earlier takeover.
+    Container {
+        container: String,
+        stack: String,
+    },
+    OtherStack,
+    /// What a target has, and how to get it.
+    Backups(String),
+}
+
+impl EmptyStart {
+    /// `--force` accepts each of them.
+    pub fn add_to(self, remarks: &mut Remarks, force: bool) {
+        let (text, Self { service, name, .. }) = (self.text(), self);
+        if force {
+            remarks.notes.push(text);
+        } else if !remarks.losses.iter().any(|known| known.text == text) {
+            remarks.losses.push(Loss { name, text, about: service });
+        }
+    }
+
+    pub fn text(&self) -> String {
+        let name = &self.name;
+        match &self.beside {
+            Beside::Renamed { target, old, place } => format!(
+                "{target} was {old} and is now {name}, but what containers wrote there is in {place}, and does not \
+                 follow: mount that again, or mount both and copy the data"
+            ),
+            Beside::OutOfReach { node, services } => format!(
+                "{name} is on {node}, where {services} can no longer run, and starts empty elsewhere: copy it to another \
+                 node first"
+            ),
+            Beside::SilentNodes(nodes) => {
+                format!("{nodes} did not answer, and may have {name}, which starts empty elsewhere: wait for that")
+            }
+            Beside::Missing(place) => {
+                format!("{name} was {place}, which is gone, and starts without that: if it has moved, apply from there")
+            }
+            Beside::Unrecorded(volume) => {
+                format!(
+                    "{name} starts without the volume {volume}, which seems to be a path in it: mount that path too"
+                )
+            }
+            Beside::Unnamed => format!(
+                "{name} starts without what the present tasks have there, in volumes that end with them: save that with \
+                 `skep cp` first"
+            ),
+            Beside::Folder(place) => {
+                format!("{name} starts empty, but {place} has content: to keep that, add --import {name}=NODE:/FOLDER")
+            }
+            Beside::Container { container, stack } => format!(
+                "{name} is from an earlier apply, and lacks what the container {container} has written since: after `skep \
+                 stack storage rm {stack} {name}` it is copied again"
+            ),
+            Beside::OtherStack => format!(
+                "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
+                 external volume"
+            ),
+            Beside::Backups(what) => format!("{name} starts empty, but {what}"),
+        }
+    }
+}
+
+/// The containers of `docker compose up` that an apply stops. They are not removed, so that there is a way back.
+#[derive(Debug, Clone, Default)]
+pub struct Takeover(pub BTreeMap<NodeId, Vec<FoundContainer>>);
+
+impl Takeover {
+    /// For a token that has no rights over plain containers.
+    pub fn refusals(&self, stack: &str) -> impl Iterator<Item = Refusal> {
+        self.0.values().flatten().map(move |FoundContainer { name, service, .. }| Refusal {
+            about: format!("{stack}_{}", service.as_deref().unwrap_or_default()),
+            message: format!("only an admin's apply takes over the container {name}: run `docker compose down` first"),
+        })
+    }
+
+    /// What an undo starts again.
+    pub fn replaced(self) -> impl Iterator<Item = Replaced> {
+        let all = self.0.into_iter().flat_map(|(node, containers)| containers.into_iter().map(move |one| (node, one)));
+        all.filter(|(_, found)| found.is_running).map(|(node, found)| Replaced {
+            name: found.name.clone(),
+            earlier: Earlier::Container { node, found: Box::new(found) },
+        })
+    }
+}

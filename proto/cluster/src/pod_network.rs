@@ -1,0 +1,62 @@
+//! The subnet of the network that all pods share, which kubectl and `skep apply` must agree on.
+
+use std::net::Ipv4Addr;
+
+use ipnet::{IpNet, Ipv4Net};
+use skep_proto::model::addressing::overlap;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::namespace::{POD_NETWORK, halves, shared_network};
+use skep_proto::model::{NetworkSpec, NodeState};
+
+use crate::state::ClusterState;
+
+/// 10.42.0.0/16 for pods and 10.43.0.0/16 for Services, as in k3s.
+const PREFERRED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 15);
+/// The prefix length of the smallest subnet that is used.
+const SMALLEST: u8 = 24;
+
+/// The subnet that the network has, or is to get. `None` until all nodes can run pods on it, or if the cluster's pools
+/// have no room.
+pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
+    let (networks, nodes) = (state.networks(), state.nodes());
+    if let Some(network) = networks.iter().find(|network| network.spec.annotations.name == POD_NETWORK) {
+        let pool = network.spec.ipam.first()?;
+        let IpNet::V4(subnet) = pool.subnet? else { return None };
+        // A user's network of that name may give its containers the addresses of Services.
+        return (pool.range == Some(halves(subnet)?.0.into())).then_some(subnet);
+    }
+    if !is_supported(state, Feature::PodDetails) {
+        return None;
+    }
+    let cluster = state.cluster()?;
+    let allocated = networks.iter().flat_map(|network| &network.subnets).map(|subnet| subnet.subnet);
+    let asked = networks.iter().flat_map(|network| &network.spec.ipam).filter_map(|pool| pool.subnet);
+    let of_nodes = nodes.iter().flat_map(|node| node.description.data_path.iter().chain(&node.address));
+    let used: Vec<IpNet> = allocated.chain(asked).chain(of_nodes.map(|address| IpNet::from(*address))).collect();
+    let pools =
+        cluster.address_pools.iter().filter_map(|pool| if let IpNet::V4(pool) = pool { Some(*pool) } else { None });
+    // At most a quarter of a pool, from its end, since other networks get their subnets from its start.
+    let parts = |length: u8| {
+        let large = pools.clone().filter(move |pool| pool.prefix_len() + 2 <= length);
+        large.flat_map(move |pool| Vec::from_iter(pool.subnets(length).into_iter().flatten()).into_iter().rev())
+    };
+    let preferred =
+        pools.clone().any(|pool| pool.prefix_len() + 2 <= PREFERRED.prefix_len() && pool.contains(&PREFERRED));
+    let mut all = preferred.then_some(PREFERRED).into_iter().chain((PREFERRED.prefix_len()..=SMALLEST).flat_map(parts));
+    all.find(|subnet| !used.iter().any(|other| overlap((*subnet).into(), *other)))
+}
+
+/// Whether the managers, and all nodes that can take a pod, have a feature.
+pub fn is_supported(state: &dyn ClusterState, feature: Feature) -> bool {
+    let nodes = state.nodes();
+    let mut present = nodes.iter().filter(|node| node.manager.is_some() || node.state != NodeState::Down).peekable();
+    present.peek().is_some() && present.all(|node| node.supports(feature))
+}
+
+/// What the planner of the Kubernetes API creates before it includes the first pods.
+pub fn missing(state: &dyn ClusterState) -> Option<NetworkSpec> {
+    if state.networks().iter().any(|network| network.spec.annotations.name == POD_NETWORK) {
+        return None;
+    }
+    Some(shared_network(subnet(state)?))
+}
