@@ -16,12 +16,12 @@ use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
-/// A release has the number of its revision, unless it repeats one of 0.5.0 or before.
+/// A release has the same number as its revision, unless it repeats a revision that skep 0.5.0 or earlier stored.
 #[derive(Clone, Copy)]
 pub struct Number {
     pub revision: u64,
     release: u64,
-    /// The stack has no revision. Releases that are left belong to one that was removed.
+    /// The stack has no revision yet. Any stored releases belong to a removed stack of the same name.
     is_first: bool,
 }
 
@@ -31,7 +31,7 @@ impl Number {
         let (mut others, next, is_first) =
             (StoredRelease::all(state, stack), next_number(state, stack), history.next_number() == 1);
         let last = others.pop().map(|last| last.release);
-        // An undo of the stack's other files stays unknown to plans until a later number exists.
+        // Plans do not see the undo of a release of the stack's other files until a release with a later number exists.
         let hides_undo = |number| others.iter().any(|one| one.undo().is_some_and(|undo| undo.apply > Some(number)));
         let new = if is_first { 1 } else { next.max(history.next_number()) };
         let (revision, release) = match (same, last.filter(|last| Some(last.revision) == same)) {
@@ -101,7 +101,8 @@ pub fn release(
         if !is_replaced(other) {
             release.supersedes.insert(other.release.number, is_serving);
         }
-        // What has never served is nothing to return to. But with data, a single service that has worked counts too.
+        // An undo must not return to a version that never served. In a stack with data, a service counts as having
+        // served if it has worked, even if its release as a whole has not.
         let has_served =
             |name: &str| is_serving || (has_data && Member::of(state, name, now).is_some_and(|one| one.has_worked()));
         let remaining = other
@@ -121,7 +122,8 @@ pub fn release(
             .retain(|_, one| has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created));
         let before =
             Vec::from_iter(Replaced::all(state, other, proposal.read_replaced).into_iter().map(|(_, one)| one));
-        // Nor does one return whose storage has passed to a service that has served: both would write to it.
+        // An undo does not bring back a service whose storage has passed to a service that has served, because both
+        // would write to that storage.
         let served = other.release.services.keys().filter(|name| has_served(name));
         let served = Vec::from_iter(served.filter_map(|name| state.service_named(name)));
         let has_heir = |old: &ServiceSpec| {
@@ -143,7 +145,7 @@ pub fn release(
     NewRelease { stack: plan.stack.clone(), release, replaced, seen: beginnings(&all), is_first: number.is_first }
 }
 
-/// See [`Release::one_offs`]. A file does not say what runs only once, so this goes by what the service has done.
+/// See [`Release::one_offs`]. A file does not say which services run only once, so their past runs decide.
 fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn ClusterState) -> BTreeSet<String> {
     let mut present = state.services();
     present.retain(|one| one.spec.annotations.is_of(&plan.stack));
@@ -182,7 +184,7 @@ fn one_offs(release: &Release, plan: &Plan, replaced: &[Replaced], state: &dyn C
     release.services.keys().filter(|name| specs.get(name).is_some_and(|spec| is_one_off(name, spec))).cloned().collect()
 }
 
-/// What a renamed service keeps: the repository of its image, and its command.
+/// The image repository and the command, which identify a service across a rename.
 fn program(spec: &ServiceSpec) -> Option<(String, &[String], &[String])> {
     let container = spec.task.containers.first()?;
     Some((container.image.parse::<Reference>().ok()?.name(), &container.command, &container.args))

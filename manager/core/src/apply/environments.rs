@@ -1,4 +1,5 @@
-//! What only the cluster can see of an environment's separation: the stacks beside it.
+//! Checks that an environment stays separate from other stacks. The client cannot check this, because only the cluster
+//! knows those stacks.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -35,7 +36,8 @@ pub fn refusals(wanted: &Wanted, history: &History, state: &dyn ClusterState) ->
     Ok(all)
 }
 
-/// `--env-file .env.staging` without a stack of its own.
+/// Refuses an apply whose different env files would replace all hosts of the stack. The usual cause is `--env-file
+/// .env.staging` without a separate stack for staging.
 fn lost_hosts(wanted: &Wanted, last: &Wanted) -> Option<Refusal> {
     let files = |one: &Wanted| {
         let paths = one.sources.as_ref()?.env_files.iter().flatten();

@@ -4,7 +4,8 @@ use skep_proto::model::ServiceSpec;
 use skep_proto::model::stack::plan::{Plan, Step};
 use skep_proto::reference::Parts;
 
-/// By the last part of the name of an image: the passwords, and how the running program changes one.
+/// Each entry has the last parts of image names, their password variables, and the command that changes a password in
+/// the running program.
 const IMAGES: [(&[&str], &[&str], &str); 4] = [
     (&["postgres", "postgis", "pgvector", "timescaledb"], &["POSTGRES_PASSWORD"], "ALTER USER"),
     (

@@ -78,8 +78,8 @@ pub(crate) fn decide(
     }
     changes.extend(history.obsolete.iter().map(|config| removal(config)));
     let whole = remembered(wanted, &plan, &observed);
-    // The same files again succeed only when their release does. Retries share a revision, or they would displace the
-    // good ones.
+    // An apply of unchanged files succeeds only when their release does. Retries share one revision, so that they do
+    // not push the good revisions out of the history.
     let last = history.last().filter(|last| are_same(&last.wanted, &whole));
     let mut accepted = awaited(wanted, &plan, last, state);
     accepted.awaited.retain(|name| one_offs::gets_tasks(name, &plan, &completed, state));
@@ -133,7 +133,7 @@ pub(crate) fn new_images(
     specs.filter_map(|(name, spec)| Some((name, spec.task.images().next()?.to_owned()))).collect()
 }
 
-/// The comparison of the specs, with what the API has remarked and what follows from the tasks and the storage.
+/// Compares the specs, then adds the API's remarks and the results of checking the tasks and the storage.
 fn whole_plan(
     proposal: &Proposal<'_>,
     (history, observed): (&History, &Observed),
@@ -173,7 +173,8 @@ fn unneeded_files(proposal: &Proposal<'_>, history: &History, observed: Observed
     steps.into_iter().filter_map(removal).collect()
 }
 
-/// Whether the service will listen on the same ports as now. Its tasks may be replaced for a port of their node alone.
+/// Whether the service will listen on the same ports as now. That also holds if its tasks are replaced only because a
+/// port published on their node changes.
 fn keeps_program(step: &Step, service: &str) -> bool {
     let Step::ChangeService { name, difference, replaces_tasks, .. } = step else { return false };
     name == service && !(*replaces_tasks && difference.is_of_task())
@@ -229,7 +230,7 @@ fn new_file(kind: FileKind, name: &str, position: usize, proposal: &Proposal<'_>
     Ok(Object::File(kind, content))
 }
 
-/// Warnings for the Services of the files whose names kubectl has too.
+/// Warns of each Service in the files that is hidden by a Service of the same name created with kubectl.
 fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
     let all = wanted.namespaces.iter().flatten();
     let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));

@@ -1,4 +1,4 @@
-//! A stack as one version of the state has it, in the terms of the plan.
+//! Reads a stack from one version of the cluster's state, in the form that the plan compares.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use skep_proto::model::{Annotations, FileKind, Service, ServiceMode, ServiceSpec
 
 use crate::apply::plan::{FileSeen, NetworkSeen, Observed, ServiceSeen, VolumeSeen};
 
-/// `contents` belongs to `wanted.files`.
+/// `contents` holds the content of each entry of `wanted.files`, in the same order.
 pub fn observe(
     state: &dyn ClusterState,
     wanted: &Wanted,
@@ -87,7 +87,7 @@ fn add_service(observed: &mut Observed, state: &dyn ClusterState, found: &Servic
     use UpdateState::{RollbackCompleted, RollbackPaused, RollbackStarted};
     let name = &found.spec.annotations.name;
     let update = found.update_status.as_ref().map(|update| update.state);
-    // A manual rollback keeps the spec that it leaves.
+    // A manual rollback stores the replaced spec as `previous`, so a rollback without `previous` was automatic.
     if matches!(update, Some(RollbackStarted | RollbackPaused | RollbackCompleted)) && found.previous.is_none() {
         let specs = history.revisions.iter().filter_map(|revision| revision.wanted.services.get(name));
         observed.rolled_back.insert(name.clone(), specs.cloned().collect());

@@ -14,7 +14,8 @@ use skep_proto::model::{FileKind, Service, ServiceSpec, TaskState};
 
 use crate::apply::plan::Observed;
 
-/// Adds what the plan lacks because it compares specs alone.
+/// Adds steps that run one-offs and pre-deploy steps again. A comparison of specs does not find them, because their
+/// specs are unchanged.
 pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &dyn ClusterState) {
     if wanted.is_rollback {
         let notes = Vec::from_iter(plan.steps.iter().filter_map(|step| older_secrets(step, observed)));
@@ -22,7 +23,7 @@ pub fn complete(plan: &mut Plan, wanted: &Wanted, observed: &Observed, state: &d
         return;
     }
     let is_written = |plan: &Plan, name: &String| plan.written().any(|(other, _)| other == name);
-    // What keeps a release from starting is tried again, as `docker compose up` does.
+    // A failed one-off that blocks other services runs again, as with `docker compose up`.
     let waiting = wanted.services.keys().filter_map(|name| state.service_named(name));
     let waiting = waiting.filter(|service| service.clearance.is_some_and(|own| !own.is_cleared));
     let changed = plan.written().map(|(_, spec)| spec.clone());
@@ -98,7 +99,8 @@ pub fn has_completed(service: &Service, state: &dyn ClusterState) -> bool {
         || (!states.is_empty() && states.iter().all(|state| *state == TaskState::Complete))
 }
 
-/// With the restart policy that each has in the cluster. The spec of a file without `restart` has that of Swarm.
+/// Returns the wanted specs with the restart policy that each gets in the cluster. In `wanted`, a service without a
+/// `restart` key still has Swarm's default policy.
 fn specs(wanted: &Wanted) -> Vec<ServiceSpec> {
     let mut specs = Vec::from_iter(wanted.services.values().cloned());
     for spec in specs.iter_mut().filter(|spec| !spec.is_exposed()) {
@@ -136,7 +138,7 @@ pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<St
         let mut same = revisions.iter().enumerate().filter(|(_, revision)| comparable(&revision.wanted) == own);
         same.any(|(at, revision)| match revisions.get(at + 1).and_then(|next| next.completed_before.as_ref()) {
             Some(completed) => completed.contains(name),
-            // Earlier releases did not record it.
+            // Earlier releases of skep did not record which one-offs had completed.
             None => !revision.failed && (spec.mode.is_job() || awaited.contains(name)),
         })
     };

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_cluster::apply::{Change, Restore};
 
-/// Marks the services of a rollback, and puts each service after those that it depends on. Otherwise its new spec might
-/// find a condition met by the other's old one. Those with pre-deploy steps come as early as they can, so that the others
-/// find the steps that they wait for.
+/// Marks the services of a rollback, and puts each service after its dependencies. Otherwise the old spec of a
+/// dependency might satisfy a condition of the new spec. Services with pre-deploy steps come as early as possible, so
+/// that their steps exist when the services that wait for them are written.
 pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<String>) {
     for services in changes.chunk_by_mut(Change::is_like).filter(|alike| alike[0].service().is_some()) {
         let depths =
@@ -27,7 +27,7 @@ pub fn prepare(changes: &mut [Change], is_rollback: bool, completed: &BTreeSet<S
     }
 }
 
-/// The length of the longest chain of dependencies below each service. Those in a cycle have none.
+/// The length of the longest chain of dependencies below each service. Services in a cycle get no entry.
 fn depths(waits: BTreeMap<String, Vec<String>>) -> BTreeMap<String, usize> {
     let (mut left, mut waited) = (BTreeMap::new(), BTreeMap::<&String, Vec<&String>>::new());
     for (name, others) in &waits {

@@ -1,7 +1,7 @@
-//! Keeps a service from starting on storage beside the one that it replaces.
+//! Keeps a service from writing to storage while the service that it replaces still does.
 //!
-//! The plan removes that one first. The scheduler then waits for its tasks to end, and the node checks once more, also
-//! for the containers that the stack takes over.
+//! The plan removes the replaced service first. The scheduler then waits for its tasks to end, and the node checks once
+//! more, also for the containers that the stack takes over.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState)
         let may_stay = proposal.how.prune == Prune::Nothing
             || wanted.directives.inactive.contains(name)
             || other.mode == ServiceMode::Replicated { replicas: 0 }
-            // Kubernetes has its access modes for that.
+            // For pods, the access modes of Kubernetes decide who may share a volume.
             || other.task.containers.iter().any(|container| container.is_of_pod())
             // The user is about to be asked.
             || (is_doubted && proposal.stop_at_doubts);
@@ -50,7 +50,7 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState)
             plan.notes.push(format!("{name} stops before {successor} starts: both write to {source}"));
             first.insert(name.clone());
         } else if !other.annotations.is_of(&wanted.name) {
-            // Without its name, which a token of this stack must not learn.
+            // The note omits the service's name, which a token limited to this stack must not learn.
             let note = format!("a service outside this stack writes to {source} too");
             plan.notes.extend((!plan.notes.contains(&note)).then_some(note));
         } else if (is_doubted || is_alike) && !may_stay {
@@ -73,8 +73,8 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState)
     }
 }
 
-/// Storage that passes between two services that both stay. The new writer cannot wait for the old one's update, which
-/// often depends on it.
+/// Refuses to pass storage between two services that both stay. The new writer cannot wait for the old writer's update,
+/// because that update often depends on the new writer.
 fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &dyn ClusterState) -> Vec<Refusal> {
     if new.is_empty() {
         return Vec::new();
@@ -103,7 +103,7 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
     state.services().iter().filter(is_of_compose).filter_map(refusal).collect()
 }
 
-/// They may still have a mount that an earlier apply has dropped from the spec.
+/// The tasks that run or are starting. They may still have a mount that an earlier apply has dropped from the spec.
 fn live_tasks(state: &dyn ClusterState, service: &Service) -> Vec<Task> {
     let mut tasks = state.tasks_of(service.id);
     tasks.retain(|task| task.desired <= TaskState::Running && !task.status.state.is_terminal());

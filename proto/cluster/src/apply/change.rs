@@ -25,7 +25,7 @@ pub struct Restore {
     pub has_completed: bool,
 }
 
-/// How one object is to be.
+/// The wanted state of one object.
 #[derive(Clone)]
 pub struct Change {
     pub name: String,
@@ -50,9 +50,9 @@ pub enum Object {
     /// With the id of the object to remove.
     NoService(String),
     NoNetwork(String),
-    /// An empty id stands for any.
+    /// An empty id matches any secret or config with the change's name.
     NoFile(FileKind, String),
-    /// The change's name is its path.
+    /// The change's name is the path of the document.
     Document(SecretData),
     NoDocument,
 }
@@ -103,7 +103,7 @@ impl Change {
         format!("{verb} the {kind} {}", self.name)
     }
 
-    /// `None` if the object is as wanted.
+    /// Returns the step that makes this change, or `None` if the object is already in the wanted state.
     ///
     /// # Errors
     /// If the change no longer fits the state.
@@ -163,12 +163,13 @@ fn create_file(kind: FileKind, name: &str, content: FileContent) -> Step {
     }
 }
 
-/// Identifies a spec. The version of a service would not do: the cluster changes it too.
+/// Identifies a spec. The service's version cannot be used for this, because it also grows when the cluster updates the
+/// service.
 pub fn digest(spec: &ServiceSpec) -> Vec<u8> {
     Sha256::digest(encode(spec)).to_vec()
 }
 
-/// Identifies a spec apart from a number of tasks that the autoscaler decides.
+/// Identifies a spec, ignoring the number of replicas if the autoscaler decides it.
 fn unscaled_digest(spec: &ServiceSpec) -> Base64 {
     let mut spec = spec.clone();
     autoscale::keep_count(&mut spec, ServiceMode::Replicated { replicas: 0 });

@@ -44,7 +44,7 @@ impl History {
         self.configs.keys().next_back().map_or(1, |last| last.saturating_add(1))
     }
 
-    /// Whether it had a value only in releases that have been undone as a whole.
+    /// Whether the variable had a value only in releases that have been undone completely.
     pub fn is_variable_undone(&self, name: &str) -> bool {
         let is_undone = |one: &Revision| {
             !one.is_partly_replaced
@@ -55,8 +55,8 @@ impl History {
             && has_value(self.revisions.iter().rfind(|one| !is_undone(one))) == Some(false)
     }
 
-    /// Adds a revision. Returns the configs of the oldest ones, which make room for it. Failures never displace the last
-    /// good one.
+    /// Adds a revision, and returns the configs of the oldest revisions, which are dropped to make room. The last good
+    /// revision is never dropped.
     pub fn push(&mut self, revision: Revision) -> Vec<Arc<Config>> {
         let good =
             self.revisions.iter().rfind(|one| !one.failed && one.state != Some(State::Running)).map(|one| one.number);

@@ -37,7 +37,7 @@ pub struct Proposal<'a> {
     /// Only make the plan if it has [doubts](Plan::doubts).
     pub stop_at_doubts: bool,
     pub accepted_losses: &'a BTreeSet<String>,
-    /// Of a restore: the one-offs that had completed when its data was saved.
+    /// Set only for a restore: the one-offs that had completed when the restored data was saved.
     pub completed: Option<&'a BTreeSet<String>>,
     pub rules: &'a dyn SpecRules,
     pub read_replaced: ReadReplaced,
@@ -55,7 +55,8 @@ pub trait SpecRules {
 pub struct Remarks {
     pub notes: Vec<String>,
     pub refusals: Vec<Refusal>,
-    /// About routes to ports on which the present tasks do not listen. They count if the service keeps its program.
+    /// Refusals of routes to ports on which the present tasks do not listen. They apply only if the service keeps
+    /// running the same program.
     pub misdirected: Vec<Refusal>,
     pub losses: Vec<Loss>,
     pub warnings: Vec<String>,
@@ -77,17 +78,17 @@ pub struct Decision {
     pub apply: Option<Apply>,
 }
 
-/// Clients are sent it, so fields may only be added.
+/// The result of an accepted apply. It is sent to clients, so fields may only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Accepted {
-    /// The number of the release that it has begun; `None` if there is nothing to do.
+    /// The number of the release that the apply has begun; `None` if there is nothing to do.
     pub apply: Option<u64>,
     /// The release to watch: that of the apply, or an open one of the same files. A daemon of 0.4.0 has none.
     pub release: Option<u64>,
     /// The revision that the stack has afterwards.
     pub revision: u64,
-    /// That revision exists, and is marked as failed.
+    /// The apply repeats a revision that is marked as failed.
     pub is_retry: bool,
     /// Names of the services that must converge before the apply counts as a success.
     pub awaited: BTreeSet<String>,
@@ -97,9 +98,9 @@ pub struct Apply {
     pub release: NewRelease,
     /// `None` if the files are those of the last revision.
     pub revision: Option<Revision>,
-    /// In an order that works.
+    /// Ordered so that the admission accepts each change.
     pub changes: Vec<Change>,
-    /// Removals of the secrets and configs that only the revisions needed which it displaces.
+    /// Removes the secrets and configs that were needed only by the revisions which this apply drops from the history.
     pub unneeded: Vec<Change>,
 }
 
@@ -108,12 +109,12 @@ pub struct NewRelease {
     pub release: Release,
     /// What an undo puts back.
     pub replaced: Vec<Replaced>,
-    /// Of the releases that it was planned with.
+    /// Identifies the stack's releases that existed when this release was planned.
     pub seen: Beginnings,
     pub is_first: bool,
 }
 
-/// Bytes that are text in JSON.
+/// Bytes that are serialized as base64 text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Base64(pub Vec<u8>);
 
@@ -130,8 +131,8 @@ impl<'de> Deserialize<'de> for Base64 {
     }
 }
 
-/// What the stack has added to namespaces, and what other stacks have added to those that it wants. A document
-/// that cannot be read counts as missing, and is written again.
+/// Returns the additions of this stack to any namespace, and those of other stacks to the namespaces that this stack
+/// wants. A document that cannot be read counts as missing, and is written again.
 pub fn applied_pods(state: &dyn ClusterState, wanted: &Wanted) -> BTreeMap<String, AppliedPods> {
     let all = state.documents(&Kind::Applied.prefix());
     let all = all.iter().filter_map(|one| Some((one.namespace().to_owned(), one.read::<AppliedPods>().ok()?)));

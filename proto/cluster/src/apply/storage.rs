@@ -1,4 +1,4 @@
-//! What the storage of a Compose file is decided from, and the decision.
+//! The inputs and the result of deciding what the mounts of a Compose file become.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,15 @@ use skep_proto::model::{NodeId, ServiceSpec};
 use super::Remarks;
 use crate::release::{Earlier, Replaced};
 
-/// What the cluster's state does not say.
+/// Facts from nodes and registries that the cluster's state does not contain.
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
-    /// Without the nodes that have not answered.
+    /// Nodes that have not answered have no entry.
     pub surveys: BTreeMap<NodeId, Survey>,
     /// The services whose tasks the apply creates or replaces anyway, with the volumes of their images if those are known.
     pub replaced: BTreeMap<String, Option<Vec<String>>>,
-    /// The volumes of the images that services have now, where their tasks may have some without a name.
+    /// By service, the `VOLUME`s of its present image. Only services whose tasks may have anonymous volumes have an
+    /// entry.
     pub present: BTreeMap<String, Option<Vec<String>>>,
 }
 
@@ -33,7 +34,8 @@ pub struct Resolved {
     pub node_paths: Vec<NodePath>,
     /// The images for [`Facts::present`], by service.
     pub present_images: BTreeMap<String, String>,
-    /// What the result depends on. Without a survey it is provisional.
+    /// The questions to the nodes on which the result depends. The result is provisional until a survey has answered
+    /// them.
     pub query: SurveyQuery,
 }
 
@@ -42,20 +44,20 @@ pub struct Resolved {
 pub struct NodePath {
     /// As the Compose file has it.
     pub path: String,
-    /// Of the client's files.
+    /// The digests of the client's files.
     pub digests: Digests,
     /// A service that mounts it.
     pub service: String,
-    /// The path on its nodes; without nodes if that is the client's.
+    /// The absolute path on `nodes`. `nodes` is empty if this is the folder that the client sees.
     pub source: String,
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// A start on empty or outdated storage beside data or backups.
+/// A service would start on empty or outdated storage, although data or backups exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EmptyStart {
     pub service: String,
-    /// Of the storage, as the file has it.
+    /// The name of the storage, as the file writes it.
     pub name: String,
     pub beside: Beside,
 }
@@ -77,7 +79,7 @@ pub enum Beside {
     SilentNodes(String),
     /// This path of a node, which no longer exists.
     Missing(String),
-    /// This volume, which seems to have a path below it.
+    /// In this volume, whose name suggests that it holds a path below the storage.
     Unrecorded(String),
     /// In volumes that end with the present tasks.
     Unnamed,
@@ -89,12 +91,12 @@ pub enum Beside {
         stack: String,
     },
     OtherStack,
-    /// What a target has, and how to get it.
+    /// In backups. The text says which backups a target has, and how to restore them.
     Backups(String),
 }
 
 impl EmptyStart {
-    /// `--force` accepts each of them.
+    /// Adds the empty start to `remarks` as a loss, or as a note if `--force` accepts it.
     pub fn add_to(self, remarks: &mut Remarks, force: bool) {
         let (text, Self { service, name, .. }) = (self.text(), self);
         if force {
@@ -151,7 +153,7 @@ impl EmptyStart {
 pub struct Takeover(pub BTreeMap<NodeId, Vec<FoundContainer>>);
 
 impl Takeover {
-    /// For a token that has no rights over plain containers.
+    /// Refuses each takeover. Used for a token that has no rights over plain containers.
     pub fn refusals(&self, stack: &str) -> impl Iterator<Item = Refusal> {
         self.0.values().flatten().map(move |FoundContainer { name, service, .. }| Refusal {
             about: format!("{stack}_{}", service.as_deref().unwrap_or_default()),
@@ -159,7 +161,7 @@ impl Takeover {
         })
     }
 
-    /// What an undo starts again.
+    /// The running containers, which an undo starts again.
     pub fn replaced(self) -> impl Iterator<Item = Replaced> {
         let all = self.0.into_iter().flat_map(|(node, containers)| containers.into_iter().map(move |one| (node, one)));
         all.filter(|(_, found)| found.is_running).map(|(node, found)| Replaced {

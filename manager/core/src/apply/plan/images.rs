@@ -1,9 +1,9 @@
-//! Images of specs. Files name a tag, and clients or the cluster add the digest that it stood for.
+//! Compares the images of specs. Files name a tag, and clients or the cluster add the digest to which the tag resolved.
 
 use skep_proto::model::TaskSpec;
 use skep_proto::reference::full_image;
 
-/// Gives the images of `old` the form that they have in `new`, if only a digest was added that the files leave open.
+/// Rewrites each image of `old` as `new` writes it, if the two differ only by a digest that the files do not specify.
 pub fn without_added_digests(old: &mut TaskSpec, new: &TaskSpec) {
     each_image(old, |container, image| {
         let (Some(wanted), Some((name, digest))) = (image_of(new, container), image.split_once('@')) else { return };
@@ -31,7 +31,8 @@ fn name_of(image: &str) -> &str {
     image.split('@').next().unwrap_or_default()
 }
 
-/// Calls `change` with the name and image of each container. The first one is known by its place, and has no name here.
+/// Calls `change` with the name and image of each container. The first container is identified by its position, so its
+/// name is passed as empty.
 fn each_image(task: &mut TaskSpec, mut change: impl FnMut(&str, &mut String)) {
     for (position, container) in task.containers.iter_mut().enumerate() {
         change(if position == 0 { "" } else { &container.name }, &mut container.image);

@@ -12,13 +12,14 @@ use skep_proto::text::listed;
 
 use super::{Observed, Plan, Step, Wanted};
 
-/// The spec of the files `of`, as it is compared with the cluster's.
+/// Returns `spec`, which comes from the files `of`, with the life cycle and restart policy that it would have in the
+/// cluster.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
     let (mut spec, seen) = (spec.clone(), observed.services.get(name).map(|seen| &seen.spec));
     let is_asked = observed.can_restart_in_place && means_compose(name, of);
     let is_in_place = match seen {
         _ if is_asked && of.directives.converts_life_cycle => true,
-        // A revision lists the services that had Compose's.
+        // A revision lists the services that had Compose's life cycle.
         Some(_) if of.is_rollback && !means_compose(name, of) => false,
         Some(seen) => seen.task.restarts_in_place && !asks_for_swarm(name, of),
         None => is_asked && (of.is_rollback || !keeps_swarm(of, observed)),
@@ -54,7 +55,7 @@ fn has_default(name: &str, of: &Wanted) -> bool {
     of.directives.default_restart.contains(name)
 }
 
-/// Whether all services of the stack have Swarm's life cycle, and one of them without having asked for it.
+/// Whether all services of the stack have Swarm's life cycle, and at least one of them did not ask for it.
 fn keeps_swarm(wanted: &Wanted, observed: &Observed) -> bool {
     let has_not_asked = |name: &str, spec: &ServiceSpec| {
         !spec.mode.is_job()
@@ -72,7 +73,8 @@ fn set(spec: &mut ServiceSpec, is_in_place: bool, of: &Wanted) {
         (has_default(name, of), of.directives.life_cycles.get(name) == Some(&LifeCycle::ComposeDefault));
     spec.task.restarts_in_place |= is_in_place && spec.task.can_restart_in_place();
     let condition = match spec.task.restarts_in_place {
-        // What has a route is a server. What only publishes a port may be done after exit code 0, as certbot is.
+        // A service with a route is a server, and always restarts. A service that only publishes a port may be finished
+        // after exit code 0, as certbot is.
         true if has_default && spec.has_routes() => RestartCondition::Any,
         true if has_default && spec.is_exposed() => RestartCondition::OnFailure,
         true if has_default || is_keyless => RestartCondition::None,
@@ -111,7 +113,8 @@ pub(super) fn change(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     }
 }
 
-/// Names the services that a crash ends from this plan on, although their files do not say so.
+/// Adds a note that names the services which, from this plan on, stay down after a crash because they have no `restart`
+/// key.
 pub(super) fn note_missing_restarts(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     let is_never_restarted =
         |spec: &ServiceSpec| spec.task.restart.as_ref().is_some_and(|own| own.condition == RestartCondition::None);

@@ -1,4 +1,4 @@
-//! What the next plan knows of an apply.
+//! Builds the record of an apply, which the next plan compares the files with.
 
 use std::collections::BTreeMap;
 

@@ -14,10 +14,11 @@ use super::{How, Observed, Plan, Refusal, ServiceSeen, Step, Wanted, images, of_
 struct Merge {
     seen: ServiceSpec,
     wanted: ServiceSpec,
-    /// What the files wanted before. A field that they all have as the files do was changed by hand, and is kept. With
-    /// none, nothing is kept.
+    /// The specs that the files wanted before. If a field has the wanted value in all of them, a different value in the
+    /// cluster is a manual change, and is kept. An empty list keeps no manual change.
     bases: Vec<ServiceSpec>,
-    /// The files name platforms, or did. Otherwise they came with the image.
+    /// The files name platforms, or did at the last apply. Otherwise the platforms of the cluster's spec came from the
+    /// image.
     names_platforms: bool,
 }
 
@@ -49,7 +50,8 @@ pub(super) fn change(
         return refuse(message);
     }
     let replaces_tasks = observed.replaces_tasks(&difference);
-    // Tasks that stay must keep their spec as it is written. New ones get it as the files write it.
+    // If the tasks stay, the spec must keep the exact form that it has in the cluster. If they are replaced, it takes
+    // the form that it has in the files.
     let mut spec = seen.spec.clone();
     if replaces_tasks {
         difference.new.adopt(&urgent, &merge.wanted);
@@ -60,7 +62,7 @@ pub(super) fn change(
         spec.adopt(&difference.old, &difference.new);
         spec.storage.clone_from(&wanted.storage);
     }
-    // An update without a record keeps the stored one.
+    // An update without a storage record would keep the stored record, so an empty record is sent to clear it.
     if difference.is_only_of_storage() {
         spec.storage.get_or_insert_default();
     }
@@ -99,8 +101,8 @@ impl Merge {
         ServiceSpec { storage: wanted.storage.clone(), ..merged }.canonical()
     }
 
-    /// The wanted spec without what skep itself adds to files, and earlier releases or other clients did not. That waits
-    /// for a change that replaces the tasks anyway.
+    /// The wanted spec without the defaults that this release of skep adds and that earlier releases or other clients
+    /// did not. These defaults wait for a change that replaces the tasks anyway.
     fn without_minor(&self, written: &ServiceSpec, files: &Wanted, observed: &Observed) -> ServiceSpec {
         let (Self { seen, wanted, .. }, name) = (self, &written.annotations.name);
         let mut urgent = wanted.clone();
@@ -112,7 +114,8 @@ impl Merge {
         if observed.lacks_folder.contains(name) {
             return urgent;
         }
-        // What the files have changed since the last apply is their own. Earlier releases left no such record.
+        // A field that the files have changed since the last apply is never postponed. Earlier releases of skep did not
+        // record enough to find such fields.
         let is_known = observed.last.as_ref().is_some_and(|last| !last.origins.is_empty());
         let unchanged = if is_known { self.towards(wanted) } else { seen.clone() };
         for mount in urgent.task.containers.iter_mut().take(1).flat_map(|container| &mut container.mounts) {
@@ -133,7 +136,7 @@ impl Merge {
         urgent.canonical()
     }
 
-    /// What clients and the cluster have added to the present spec.
+    /// Copies into `spec` the values that clients and the cluster have added to the present spec.
     fn keep_additions(&self, spec: &mut ServiceSpec, seen: &ServiceSpec) {
         spec.task.force_update = seen.task.force_update;
         images::keep_digests(&mut spec.task, &seen.task);
@@ -147,8 +150,8 @@ fn creates_folder(mount: &Mount) -> bool {
     mount.bind.as_ref().is_some_and(|bind| bind.create_mountpoint)
 }
 
-/// Whether `new` only adds the defaults of `skep apply` to a service without an `update_config`. They count from its
-/// next update on, so they can wait for that.
+/// Whether `new` only adds the defaults of `skep apply` to a service without an `update_config`. The defaults take
+/// effect with the service's next update, so they need not be written before it.
 fn adds_update_defaults(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     // Until 0.4.0, only a route made a service start first.
     let is_earlier_default = old.update == Some(UpdateConfig::of_apply(UpdateOrder::StopFirst)) && !new.has_routes();

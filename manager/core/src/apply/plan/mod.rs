@@ -54,7 +54,8 @@ pub fn plan(wanted: &Wanted, observed: &Observed, how: How) -> Plan {
     life_cycle::note_missing_restarts(&mut plan, wanted, observed);
     let first_removal = plan.steps.len();
     removals(&mut plan, wanted, observed, how.prune);
-    // Nobody watches a commit, and a service may have been stopped for a restore.
+    // A pushed commit that changes nothing starts no stopped service: it is applied unattended, and the service may
+    // have been stopped for a restore.
     if !(plan.is_empty() && wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_pushed)) {
         let removals = plan.steps.split_off(first_removal);
         life_cycle::start_stopped(&mut plan, wanted, observed);
@@ -73,7 +74,8 @@ fn networks(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
             plan.steps.push(Step::MakeNetwork { name: name.clone(), spec: spec.clone() });
             continue;
         };
-        // Earlier releases only noted it, so a difference that was applied before stays a note.
+        // Earlier releases accepted a change of `internal` with a note, so a difference that was already applied is not
+        // refused.
         let last = observed.last.as_ref().and_then(|last| last.networks.get(name));
         let is_new = last.is_some_and(|last| last.internal != spec.internal);
         if wanted.checkout.is_some() && is_new && seen.spec.internal != spec.internal {
@@ -226,7 +228,8 @@ fn used_files(plan: &Plan, observed: &Observed) -> BTreeSet<(FileKind, String)> 
     kept.chain(plan.written().map(|(_, spec)| spec)).flat_map(references).collect()
 }
 
-/// Why a service that is made from a stored object of Kubernetes cannot be changed: that object would overwrite it.
+/// Returns the refusal for a service that is generated from a stored Kubernetes object. That object would overwrite any
+/// change.
 fn of_kubectl(name: &str, spec: &ServiceSpec) -> Option<String> {
     let labels = &spec.annotations.labels;
     labels.get(DOCUMENT_LABEL)?;

@@ -4,7 +4,7 @@ use skep_proto::model::kube::applied::AppliedPods;
 
 use super::{Observed, Plan, Refusal, Step, Wanted};
 
-/// They precede the services, so that no pod runs without its policies.
+/// These steps precede those for services, so that no pod runs without its network policies.
 pub(super) fn set(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
     for (name, pods) in wanted.namespaces.iter().flatten() {
         let seen = observed.namespaces.get(name);
@@ -26,7 +26,8 @@ pub(super) fn remove_unused(plan: &mut Plan, wanted: &Wanted, observed: &Observe
         !observed.services.contains_key(service)
             || plan.steps.iter().any(|step| matches!(step, Step::RemoveService { name, .. } if name == service))
     };
-    // A revision of an earlier release has none. Pods that stay without their files keep their policies.
+    // A revision that an earlier release of skep stored has no namespaces. Pods that remain although their files are
+    // not given keep their policies.
     let is_unused = |name: &String, pods: &AppliedPods| {
         let mut services = pods.workloads.iter().map(|workload| &workload.service);
         wanted.namespaces.as_ref().map_or(wanted.is_rollback, |all| !all.contains_key(name))

@@ -1,4 +1,4 @@
-//! What the cluster has of a stack.
+//! The objects of a stack that exist in the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +22,8 @@ pub struct Observed {
     pub open_networks: BTreeSet<String>,
     /// Secrets and configs with the stack's label.
     pub files: Vec<FileSeen>,
-    /// Services with wanted names that belong to no stack or to another one: the stack by service name (empty for
-    /// none).
+    /// Maps each wanted service name that is taken outside this stack to the stack that owns it. The value is empty for
+    /// a service without a stack.
     pub foreign: BTreeMap<String, String>,
     /// The stack at the last apply, complete or not; `None` without one.
     pub last: Option<Wanted>,
@@ -42,7 +42,7 @@ pub struct Observed {
     pub held: BTreeSet<(FileKind, String)>,
     /// The current copies of the volumes that the stack's services have used.
     pub volumes: Vec<VolumeSeen>,
-    /// What this stack has added to namespaces, and what others have added to those that it wants.
+    /// The additions of this stack to any namespace, and those of other stacks to the namespaces that this stack wants.
     pub namespaces: BTreeMap<String, AppliedPods>,
 }
 
@@ -71,7 +71,7 @@ pub struct ServiceSeen {
 #[derive(Debug, Clone)]
 pub struct NetworkSeen {
     pub id: String,
-    /// With the subnets that it has.
+    /// Includes the subnets that were allocated to the network.
     pub spec: NetworkSpec,
 }
 

@@ -30,7 +30,8 @@ pub fn ownership(kind: &str, name: &str, wanted: &Wanted, last: Option<&Wanted>)
     // A file with the same name in another directory was either moved or is another file.
     let name_of = |path: &String| Path::new(path).file_name().map(ToOwned::to_owned);
     let is_alike = |file: &String| wanted.scope.iter().any(|given| name_of(given) == name_of(file));
-    // They are the same files in another checkout if they still have another service that those had.
+    // Files of the same names count as the same files in another checkout if they still declare another service that
+    // came from the earlier files.
     let is_theirs = |other: &String| last.origins.get(&origin_key("service", other)) == Some(files);
     let is_of_project =
         wanted.checkout.is_some() && !files.contains(&String::new()) && wanted.services.keys().any(is_theirs);

@@ -19,7 +19,7 @@ pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
     };
     let mut lost = BTreeMap::new();
     for (name, uses) in &now.unset {
-        // Without a record, a value shows only in what it became.
+        // If the last apply recorded no variables, a lost value shows only as a change of the field that uses it.
         let has_changed =
             |(service, part): &(String, Part)| specs(service).is_some_and(|(old, new)| differs(part, old, new));
         let how = match known {
@@ -49,7 +49,8 @@ pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
     lost.into_iter().map(loss).collect()
 }
 
-/// Adds to the `next` revision what the last one knew, for a service that is not in the given files.
+/// Copies the last revision's record of variables into the `next` revision, for a service that is not in the given
+/// files.
 pub(super) fn keep(service: &str, (last, given): (&Wanted, &Wanted), next: &mut Wanted) {
     let all = (&last.directives.variables, &given.directives.variables, &mut next.directives.variables);
     let (Some(last), Some(given), Some(next)) = all else { return };

@@ -12,7 +12,8 @@ use super::relative::{Trees, Use, find};
 use super::{Project, overlap};
 
 impl Project<'_> {
-    /// A path that neither the client nor the cluster has becomes an empty folder. That is usual only for data.
+    /// A path that neither the client nor the cluster has becomes an empty folder. That is expected only for a writable
+    /// mount, so a read-only mount gets a note.
     pub(super) fn check_missing_paths(&mut self, position: usize, trees: &Trees) {
         let member = &self.members[position];
         let mut refusal = None;

@@ -1,5 +1,5 @@
-//! Plain containers. Those that Compose has started for the project are taken over, with the place of their data.
-//! Others that write to the stack's storage are named.
+//! Handles plain containers. The stack takes over the containers that Compose started for the project, and the location
+//! of their data. Other containers that write to the stack's storage are reported.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,8 @@ impl<'a> Project<'a> {
         self.members.binary_search_by(|member| member.name().cmp(&name)).ok()
     }
 
-    /// What those containers write to stays where it is, wherever the client is.
+    /// Records the storage of Compose's containers as the stack's, so that the data stays on its node wherever the
+    /// client runs.
     pub(super) fn adopt_storage(&mut self) {
         for (node, container) in self.containers() {
             self.adopt_folders(node, container);
@@ -61,7 +62,7 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// The volume into which the container's node will copy its anonymous one at that target.
+    /// The named volume into which the node will copy the container's anonymous volume at `target`.
     fn copy_of(&self, node: NodeId, container: &FoundContainer, target: &str) -> Option<String> {
         let MountSource::Volume(volume, _) = container.written.get(target)? else { return None };
         let name = successor_volume(self.stack, container.service.as_ref()?, (target, volume))?;
@@ -86,7 +87,8 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// By their paths in the project, since services and targets may have other names by now.
+    /// Matches the container's folders by their paths in the project, because services and mount targets may have been
+    /// renamed.
     fn adopt_folders(&mut self, node: NodeId, container: &FoundContainer) {
         if container.service.is_none() || container.directory.is_empty() {
             return;
@@ -106,7 +108,7 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// The members have their final specs.
+    /// Decides which of Compose's containers the apply stops. The members must already have their final specs.
     pub(super) fn take_over_containers(&mut self, How { force, prune }: How, inactive: &BTreeSet<String>) {
         let prunes = prune == Prune::Labelled;
         // An apply that starts no new writer need not wait for every node.
@@ -152,7 +154,8 @@ impl<'a> Project<'a> {
         (self.result.query.project, self.result.query.written) = (self.stack.to_owned(), written);
     }
 
-    /// A volume cannot move while a container has it, so the successor would wait with the site down.
+    /// Refuses a service that would take the container's volume to another node. A volume cannot move while a container
+    /// mounts it, so the service would wait while the site is down.
     fn check_place(&mut self, node: NodeId, container: &FoundContainer) {
         for source in container.written.values().filter(|source| matches!(source, MountSource::Volume(..))) {
             let leaves = |member: &Member| {
@@ -165,7 +168,7 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// Whether it is new, gets other storage, or has a task that may be waiting for a container.
+    /// Whether the service is new, gets other storage, or has a task that may be waiting for a container to stop.
     fn is_starting(&self, member: &Member) -> bool {
         member.present.as_ref().is_none_or(|present| {
             member.spec.task.written().any(|source| !present.spec.task.writes_to(&source))
@@ -173,7 +176,8 @@ impl<'a> Project<'a> {
         })
     }
 
-    /// Compose hands an anonymous volume to the next container. A service has its own, which is a copy at best.
+    /// Reports data that would stay behind in the container's volumes. Compose passes an anonymous volume to the next
+    /// container, but a service gets its own volume, which is at best a copy.
     fn check_volumes_of(&mut self, node: NodeId, container: &FoundContainer, position: usize) {
         for (target, source) in &container.written {
             let member = &self.members[position];

@@ -17,7 +17,8 @@ impl Project<'_> {
             }
             let having = self.facts.surveys.iter().filter(|(_, survey)| needed.is_subset(&survey.devices));
             let mut nodes = BTreeSet::from_iter(having.map(|(node, _)| *node));
-            // A node that is down, or whose driver is being upgraded, keeps its part.
+            // A recorded node stays eligible even if it reports no device now: it may be down, or its driver may be in
+            // an upgrade.
             if member.present.as_ref().is_some_and(|present| devices(&present.spec) == needed) {
                 nodes.extend(member.record().iter().flat_map(|record| &record.nodes));
             }

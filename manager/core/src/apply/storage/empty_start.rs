@@ -1,4 +1,4 @@
-//! Finds the storage that would start empty or outdated beside data.
+//! Finds storage that would start empty or outdated although its data exists elsewhere.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use skep_proto::model::{ServiceSpec, Task, TaskState};
 use super::{Member, Project, below, overlap, slug};
 use crate::apply::plan::{Ownership, ownership};
 
-/// Warnings about the targets that return to other storage. The user has asked for that revision, so they are no losses.
+/// Warns of each mount target that a rollback switches to other storage. The user has asked for that revision, so these
+/// do not count as losses.
 pub(super) fn after_rollback(present: &ServiceSpec, earlier: &ServiceSpec) -> Vec<String> {
     let warning = |mount: &Mount| {
         let back = earlier.mounts().find(|back| back.target == mount.target)?;
@@ -32,7 +33,8 @@ impl Project<'_> {
         self.result.empty_starts.push(EmptyStart { service, name: name.to_owned(), beside });
     }
 
-    /// Looks for the data that new storage may stand for. The members have their final specs.
+    /// Looks for existing data that the user may expect in new storage. The members must already have their final
+    /// specs.
     pub(super) fn find_data_left_behind(&mut self, wanted: &Wanted) {
         let all = Vec::from_iter(self.members.iter().flat_map(|member| Storage::of_service(&member.spec)));
         let writes = |member: &Member| {
@@ -49,7 +51,7 @@ impl Project<'_> {
             !wanted.services.contains_key(service)
                 && !wanted.directives.inactive.contains(service)
                 && (self.state.service_named(service).is_none()
-                    // An undo has brought it back.
+                    // The service exists only because an undo has restored it.
                     || last.is_none_or(|last| !last.services.contains_key(service))
                     || ownership("service", service, wanted, last) != Ownership::Foreign)
         };
@@ -68,9 +70,9 @@ impl Project<'_> {
                             && (was.is_like(&own) || is_replaced(was))
                             && has_left(&was.service))
                 };
-                // A client on the node sees what both folders have.
+                // A user who applies on the node can see the content of both folders.
                 let is_seen = |old: &Storage| self.checkout.node.is_some() && old.volume().or(new.volume()).is_none();
-                // That a backup service still reads it does not help its writer.
+                // A writer loses the old storage even if another service, such as a backup service, still mounts it.
                 let is_left = |old: &Storage| !is_among(old, if mount.read_only { &all } else { &mounted });
                 let present = member.present.as_ref().zip(member.present_mount(&mount.target));
                 let present = present.and_then(|(service, mount)| Storage::of_mount(&service.spec, mount));
@@ -102,8 +104,9 @@ impl Project<'_> {
         self.result.notes.extend(notes);
     }
 
-    /// Without the project's containers, nothing proves that data of Compose is this stack's. No volume is named, since
-    /// the plan may be that of a limited token.
+    /// Returns a hint that Compose may have left data for this storage. It is only a note, because without the
+    /// project's containers nothing proves that the data is this stack's. It names no other project's volume, because a
+    /// limited token may read the plan.
     fn moving_in_note(&self, new: &Storage) -> Option<String> {
         let name = &new.name;
         match &new.kind {
@@ -126,7 +129,7 @@ impl Project<'_> {
         }
     }
 
-    /// Whether this apply is the first to mount it, and nothing fills it.
+    /// Whether this apply is the first to mount the storage `new`, and no import, restore or sent file fills it.
     fn is_new(&self, member: &Member, mount: &Mount, new: &Storage) -> bool {
         let is_filled = matches!(new.origin, Origin::Import(_))
             || mount.volume.as_ref().is_some_and(|options| options.labels.contains_key(RESTORE_FROM_LABEL))
@@ -144,7 +147,7 @@ impl Project<'_> {
         !is_filled && !exists && member.present_mount(&mount.target).is_none_or(|before| before.source != mount.source)
     }
 
-    /// Whether the stack has had `new` before, and has had `old` at the target since.
+    /// Whether `new` is outdated: the stack used it earlier, and has mounted `old` at the target since then.
     fn is_older(&self, new: &Storage, old: &Storage, in_use: &BTreeSet<String>) -> bool {
         let known = self.known.entries.iter().find(|known| known.key() == new.key());
         self.client_path(&new.name).kind != PathKind::File
@@ -155,14 +158,14 @@ impl Project<'_> {
             })
     }
 
-    /// `None` if it has none.
+    /// Describes where the data of `old` is, for a message. Returns `None` if `old` holds no data.
     fn place_of_data(&self, old: &Storage) -> Option<String> {
         if let StorageKind::NodePath { path, node } = &old.kind {
             return Some(format!("{path} on {}", self.node_names([node.as_ref()?])));
         }
         let name = &old.volume()?.replace(SLOT, "1");
         let Some(nodes) = self.copies.get(name) else {
-            // Its node may not have reported it yet, nor the start of its task.
+            // The volume may exist although its node has reported neither the volume nor the start of its task yet.
             let mut users = self.existing.iter().filter(|one| one.spec.mounts().any(|mount| mount.source == *name));
             let may_have_started = |task: &Task| {
                 task.desired == TaskState::Running
@@ -182,7 +185,8 @@ impl Project<'_> {
         (!is_unused).then(|| format!("the volume {name}"))
     }
 
-    /// Compose with a remote daemon writes to the client's path on the node. Adds that to the `asked` paths.
+    /// Looks for data under the client's absolute path on the nodes, where Compose with a remote daemon writes it. Adds
+    /// that path to `asked`.
     fn same_folder(&self, new: &Storage, asked: &mut BTreeSet<String>) -> Option<Beside> {
         let own = self.checkout.paths.get(&new.name).filter(|own| own.kind == PathKind::Missing)?;
         let StorageKind::Folder(_) = new.kind else { return None };

@@ -71,7 +71,7 @@ impl Project<'_> {
                     node.state == NodeState::Ready && node.spec.availability == Availability::Active
                 })
             };
-            // Findings explain a group that waits for its node.
+            // A group whose node takes no tasks is not refused. It waits, and a finding explains why.
             if group.ties.is_empty() || place.is_some_and(|node| !takes_tasks(node) || self.is_unchanged(&group)) {
                 self.record(&group, place);
                 continue;
@@ -101,7 +101,7 @@ impl Project<'_> {
                 (Some(GroupFit::NoNodeFor(name, why)), None) if group.is_fixed() => {
                     self.refuse(first, format!("{name} needs a node for {storage}, and finds {why}"));
                 }
-                // It waits like a service without storage.
+                // The group's tasks stay pending, like those of a service without storage.
                 (Some(GroupFit::NoNodeFor(..)) | None, _) => self.record(&group, place),
                 (Some(GroupFit::NotTogether(why)), Some(node)) => {
                     let node = self.node_names([&node]);
@@ -117,7 +117,8 @@ impl Project<'_> {
         }
     }
 
-    /// Drops the privileges if none of its nodes allows them. It then gets a node, whose allowance the plan asks for.
+    /// Removes the group's privileges if none of its nodes allows them. Placement then still finds a node, and the plan
+    /// asks for the allowance on that node.
     fn drop_forbidden(&self, group: &mut ServiceGroup) {
         let needs = Vec::from_iter(group.services.iter().flat_map(|spec| spec.task.allowances()));
         let mut nodes = self.nodes.iter().filter(|node| group.nodes.is_empty() || group.nodes.contains(&node.id));
@@ -173,7 +174,7 @@ impl Project<'_> {
         groups.into_values().collect()
     }
 
-    /// The node on which its data leaves no choice.
+    /// The node on which the group must run because its data is there, if there is one.
     fn present_place(&self, group: &Group) -> Option<NodeId> {
         let only = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|_| nodes.len() == 1);
         let is_allowed = |node: &NodeId| group.allowed.as_ref().is_none_or(|nodes| nodes.contains(node));
@@ -184,7 +185,7 @@ impl Project<'_> {
         })
     }
 
-    /// Whether the members need no more of their node than they have.
+    /// Whether the members keep their modes, reservations and constraints, and their volumes are on at most one node.
     fn is_unchanged(&self, group: &Group) -> bool {
         group.owners.len() <= 1
             && group.members.iter().map(|member| &self.members[*member]).all(|member| {
@@ -197,7 +198,8 @@ impl Project<'_> {
 
     fn record(&mut self, group: &Group, node: Option<NodeId>) {
         let volumes: Vec<&String> = group.ties.iter().filter_map(|tie| tie.movable()).collect();
-        // A home that is no longer needed stays, so that a move is no change of the services.
+        // A home node that is no longer needed stays in the record, so that moving a volume does not change the
+        // services' specs.
         let is_at_home =
             |name: &&String| self.copies.get(*name).is_some_and(|nodes| nodes.iter().all(|one| Some(*one) == node));
         let needs_home = !volumes.iter().all(is_at_home) && !self.is_left_to_scheduler(group);
@@ -232,7 +234,7 @@ impl Project<'_> {
             && self.is_unchanged(group)
     }
 
-    /// What limits its nodes.
+    /// Names what restricts the group's nodes, for a message.
     fn needs(&self, group: &Group) -> &'static str {
         let has_devices = group.members.iter().any(|member| !devices(&self.members[*member].spec).is_empty());
         if has_devices { "devices and host paths" } else { "host paths" }

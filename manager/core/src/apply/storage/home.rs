@@ -1,4 +1,5 @@
-//! The node that stands for a project's one host. New groups go there if they fit; nothing that runs is moved.
+//! Chooses the home node, which plays the role of a Compose project's single host. New groups go there if they fit.
+//! Running services are never moved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +29,7 @@ impl Project<'_> {
                 .filter(|present| is_on_host_network(&present.spec))
                 .map(|present| fixed_node(&present.spec))
             {
-                // An earlier release has placed it.
+                // An earlier release of skep placed the service without fixing its node.
                 Some(None) => continue,
                 Some(Some(node)) if member.allowed.is_none() && self.suits(&users, node) => {
                     self.members[position].restrict(&[node].into());
@@ -40,8 +41,9 @@ impl Project<'_> {
         ties
     }
 
-    /// The managers to which a group is bound because it mounts the socket: a proxy that a drain has moved to a worker
-    /// would find no site. Neither data nor running tasks leave a worker for that.
+    /// The managers to which a group is bound because it mounts Docker's socket. A worker's socket shows only its own
+    /// containers, so a proxy that a drain moved there would find no site. Returns no node if the binding would move
+    /// data or running tasks off a worker.
     pub(super) fn managers_for_socket(&self, members: &BTreeSet<usize>) -> BTreeSet<NodeId> {
         let mut all = members.iter().map(|member| &self.members[*member]);
         let Some(member) = all.find(|member| has_socket(&member.spec) && !is_spread(&member.spec)) else {
@@ -73,7 +75,7 @@ impl Project<'_> {
         }
     }
 
-    /// Gives the groups without a preferred node one. `placed` are the nodes of the stack's other groups.
+    /// Chooses a preferred node for each group that has none. `placed` are the nodes of the stack's other groups.
     pub(super) fn prefer_home(&self, groups: &mut [ServiceGroup], placed: Vec<NodeId>) {
         if groups.iter().all(|group| group.preferred.is_some()) {
             return;

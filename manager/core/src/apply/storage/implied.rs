@@ -46,7 +46,7 @@ impl Project<'_> {
     }
 
     fn inherit(&mut self, heir: usize, done: &mut BTreeSet<usize>, depth: usize) {
-        /// Longer chains than any file has; the limit protects the stack of the thread.
+        /// No real file has a chain this long. The limit prevents a stack overflow.
         const MAX_DEPTH: usize = 100;
         if depth > MAX_DEPTH {
             return self.refuse(heir, format!("volumes_from is nested more than {MAX_DEPTH} times"));
@@ -65,7 +65,7 @@ impl Project<'_> {
                 if member.spec.mounts().any(|own| clean_absolute(&own.target) == clean_absolute(&mount.target)) {
                     continue;
                 }
-                // Compose takes those of the first container.
+                // Compose takes the volumes of the service's first replica.
                 mount.source = mount.source.replace(SLOT, "1");
                 mount.read_only |= *is_read_only;
                 member.relative.extend(relative.get(&mount.target).map(|path| (mount.target.clone(), path.clone())));
@@ -89,7 +89,7 @@ fn anonymous(target: String) -> Mount {
     }
 }
 
-/// The volumes that the present tasks have for themselves alone are lost with them.
+/// Reports the anonymous volumes of the present tasks, whose data is lost when the tasks are replaced.
 fn report_left_behind(member: &Member, kept: &BTreeSet<String>, facts: &Facts, result: &mut Resolved) {
     let Some(image) = member.present.as_ref().and_then(|present| present.spec.task.images().next()) else { return };
     let declared = facts.present.get(member.name()).cloned().flatten().unwrap_or_default();

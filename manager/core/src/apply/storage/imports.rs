@@ -10,7 +10,8 @@ use skep_proto::path::clean_absolute;
 use super::{Project, overlap};
 
 impl Project<'_> {
-    /// Records each as the present place of its path, from which `relative` then imports it.
+    /// Records each named folder as the present location of its relative path. The module `relative` then imports it
+    /// from there.
     pub(super) fn add_import_sources(&mut self) {
         for (name, source) in &self.checkout.import_sources {
             let mounts_it = |member: &usize| self.members[*member].relative.values().any(|own| overlap(own, name));

@@ -75,7 +75,8 @@ pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &dyn ClusterState,
     Resolved { services, ..project.result }
 }
 
-/// Rollbacks, `skep stack deploy` and clients of earlier releases have no checkout, and decide nothing.
+/// Keeps the storage decisions of the present services. Used for rollbacks, `skep stack deploy` and clients of earlier
+/// releases, which send no checkout.
 fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
     let mut result = Resolved::default();
     // A path ties its whole group to a node.
@@ -107,14 +108,14 @@ struct Project<'a> {
     last: Option<&'a Wanted>,
     state: &'a dyn ClusterState,
     facts: &'a Facts,
-    /// By name. The steps refer to them by position.
+    /// Sorted by name. The steps refer to members by their position.
     members: Vec<Member>,
     /// The services that the stack has now, also those of other files.
     existing: Vec<Arc<Service>>,
-    /// Their storage, and what earlier ones have left.
+    /// The storage of the existing services, and the storage that removed services have left.
     known: StackStorage,
     nodes: Vec<Arc<Node>>,
-    /// The nodes that have a volume: by its records, or else by their reports.
+    /// The nodes that have each volume, according to the volume's records or, without a record, to the nodes' reports.
     copies: BTreeMap<String, BTreeSet<NodeId>>,
     recorded_volumes: BTreeSet<String>,
     /// The host paths that relative paths have become. New ones are on [`Checkout::node`].
@@ -128,7 +129,7 @@ struct Member {
     present: Option<Arc<Service>>,
     /// The relative paths of its mounts, by target.
     relative: BTreeMap<String, String>,
-    /// The nodes that satisfy its constraints and allow its privileges; `None` without any.
+    /// The nodes that satisfy the service's constraints and allow its privileges; `None` if it has neither.
     suitable: Option<BTreeSet<NodeId>>,
     /// The nodes that have its host paths; `None` for all.
     allowed: Option<BTreeSet<NodeId>>,
@@ -171,7 +172,8 @@ impl<'a> Project<'a> {
         let member = |(name, mounts): (&String, &skep_proto::model::stack::wanted::checkout::ServiceMounts)| {
             let spec = wanted.services.get(name)?.clone();
             let constraints = &spec.task.placement.constraints;
-            // Without any node that allows them, the plan says which one should. Data does not move for an allowance.
+            // If no node allows the privileges, placement ignores them, and the plan names the node that should allow
+            // them. It also ignores new privileges of a service with data, so that data does not move for an allowance.
             let has_data = by_name.get(name).is_some_and(|present| present.spec.task.written().next().is_some());
             let mut needs = spec.task.allowances();
             let is_new = by_name.get(name).is_some_and(|present| present.spec.task.allowances() != needs);
@@ -292,7 +294,8 @@ impl Member {
     }
 }
 
-/// For comparisons, in which spacing and order make no difference. Admission refuses invalid ones.
+/// Parses the constraints, so that a comparison ignores spacing and order. Invalid constraints are skipped, because
+/// admission refuses them.
 fn constraints(spec: &ServiceSpec) -> HashSet<Constraint> {
     spec.task.placement.constraints.iter().filter_map(|text| constraint::parse(text).ok()).collect()
 }

@@ -1,4 +1,5 @@
-//! Host paths. They are a node's own, so skep never moves them: their users go to them, and stay.
+//! Places services that mount host paths. skep never moves a host path, so its services run on the node that has it,
+//! and stay there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +48,8 @@ impl Project<'_> {
         uses.iter().flat_map(|(root, one)| self.tie_path(root, one)).collect()
     }
 
-    /// A path that no service has any longer decides nothing once it is empty or gone.
+    /// Forgets each recorded path that no existing service mounts and that is empty or gone, so that it no longer
+    /// decides placement.
     pub(super) fn forget_missing_paths(&mut self) {
         for entry in std::mem::take(&mut self.known.entries) {
             if !self.is_missing(&entry) {
@@ -73,15 +75,16 @@ impl Project<'_> {
             None if self.state.node(*node).is_some() || !entry.is_relative() => return false,
             Some(None) | None => {}
         }
-        // A client on that node sees what it starts with.
+        // A user who applies on that node can see the folder's content, so no loss is reported.
         if entry.is_relative() && self.checkout.node != Some(*node) {
             self.starts_empty(user, &entry.name, Beside::Missing(format!("{path} on {}", self.node_names([node]))));
         }
         true
     }
 
-    /// The nodes on which services of the stack, or the one with that name, have been writing to the path. Without any,
-    /// those on which it has been read, if that binds: a folder of the checkout is on one node.
+    /// The nodes on which the stack's services, or only `service`, have been writing to the path. If there are none,
+    /// returns the nodes on which the path has been read, but only for a given `service` or for a folder of the
+    /// checkout, which exists on one node.
     pub(super) fn recorded_nodes(&self, path: &str, service: Option<&str>) -> BTreeSet<NodeId> {
         let (mut writing, mut reading) = (BTreeSet::new(), BTreeSet::new());
         for one in self.existing.iter().filter(|one| service.is_none_or(|name| name == one.spec.annotations.name)) {
@@ -148,7 +151,8 @@ impl Project<'_> {
         ties
     }
 
-    /// Narrows the nodes to those with the data. The group chooses one of them.
+    /// Restricts the path's users to the nodes that have its data. The placement of the group chooses one of these
+    /// nodes.
     fn tie_to_node(&mut self, root: &str, one: &Use, recorded: Option<NodeId>) -> Option<Tie> {
         let suitable = |mut nodes: BTreeSet<NodeId>| {
             nodes.retain(|node| self.suits(&one.users, *node));
@@ -192,7 +196,7 @@ impl Project<'_> {
             if is_global || !having.iter().any(|node| self.suits(&[*user].into(), *node)) {
                 continue;
             }
-            // No running task loses its node, and a node that does not answer keeps its part.
+            // Nodes with running tasks stay eligible, and so do nodes that were eligible before and do not answer now.
             let mut nodes = having.clone();
             nodes.extend(member.present.iter().flat_map(|present| self.nodes_of(present)));
             let silent = self.nodes.iter().map(|node| node.id).filter(|node| !self.facts.surveys.contains_key(node));

@@ -51,7 +51,7 @@ impl Project<'_> {
         let all = trees.clone();
         trees.retain(|root, _| is_apart(&all, root));
         self.folders = folders(&trees);
-        // An import takes the files of the node, and so does not bring an edit either.
+        // An import copies the node's files, so it does not deliver the client's edits either.
         let own = trees.clone();
         self.import(&uses, &mut trees);
         self.note_unsent(&uses, &trees);
@@ -59,7 +59,7 @@ impl Project<'_> {
             self.refuse_paths_of_other_projects(&uses);
         }
         (0..self.members.len()).for_each(|member| self.check_missing_paths(member, &trees));
-        // In this order a path comes before those in it.
+        // In sorted order, a path comes before the paths below it.
         for path in uses.keys() {
             if find(&trees, path).is_none() {
                 let place = self.new_tree(path, &uses, &trees);
@@ -80,7 +80,7 @@ impl Project<'_> {
         self.checkout.paths.get(path).cloned().unwrap_or_default()
     }
 
-    /// Whether a folder of a node is another one than the client sees.
+    /// Whether the node's folder `source` differs from the folder that the client sees.
     fn is_elsewhere(&self, source: &str, found: &ClientPath) -> bool {
         self.checkout.node.is_none() || source != found.absolute
     }
@@ -99,7 +99,7 @@ impl Project<'_> {
             };
             Some((storage.name, place))
         };
-        // An import is over once no service asks for it, and a volume that was deleted has no say.
+        // An import is finished once no service asks for it. The record of a deleted volume is ignored.
         let left =
             self.known.entries.iter().filter(|left| left.volume().is_none_or(|name| self.copies.contains_key(name)));
         let left = left.map(|left| Storage { origin: Origin::Containers, ..left.clone() });
@@ -107,7 +107,8 @@ impl Project<'_> {
         left.chain(mounted).filter(Storage::is_relative).filter_map(tree).collect()
     }
 
-    /// A socket is no file to send. A path that the file has as an absolute one is a node's own, if a node has it.
+    /// Stops treating two kinds of paths as relative: sockets and other special files, which cannot be sent, and paths
+    /// that the file writes as absolute and that a node has.
     fn leave_absolute_paths(&mut self, trees: &Trees) {
         let checkout = self.checkout;
         for (path, found) in checkout.paths.iter().filter(|(path, _)| find(trees, path).is_none()) {
@@ -124,8 +125,9 @@ impl Project<'_> {
         }
     }
 
-    /// Binds that have no record, because an earlier release or `stack deploy` made them, stay what they are. The
-    /// exception is a read-only one that has been mounted empty in place of the client's files.
+    /// Keeps bind mounts that have no record, because an earlier release or `stack deploy` made them, as folders of
+    /// their node. The exception is a read-only bind mount whose folder is empty on the node while the client has files
+    /// for it.
     fn add_earlier_folders(&mut self, uses: &BTreeMap<String, Use>, trees: &mut Trees) {
         let mut asked = Vec::new();
         for member in &self.members {
@@ -153,7 +155,7 @@ impl Project<'_> {
         self.result.query.paths.extend(asked);
     }
 
-    /// A project directory that was moved on its node has taken its folders along.
+    /// Updates the paths of folders whose project directory was moved on its node.
     fn follow_moved_folders(&mut self, trees: &mut Trees) {
         let Some((node, survey)) = self.checkout.node.and_then(|node| self.facts.surveys.get_key_value(&node)) else {
             return;
@@ -236,7 +238,7 @@ impl Project<'_> {
         }
     }
 
-    /// `None` for files that nobody writes.
+    /// Chooses the place of a new tree. Returns `None` for read-only files, which are copied to each node.
     fn new_tree(&self, path: &str, uses: &BTreeMap<String, Use>, trees: &Trees) -> Option<Place> {
         let found = self.client_path(path);
         let is_written = uses.iter().any(|(other, one)| one.is_written && overlap(path, other))
@@ -248,7 +250,7 @@ impl Project<'_> {
                 && self.suits(&users, node.id)
                 && (self.nodes.len() == 1 || users.iter().all(|user| !is_spread(&self.members[*user].spec)))
         });
-        // What the host creates there later must appear in the container.
+        // The path stays a bind mount, so that files which the host creates there later appear in the container.
         if is_here && (is_written || found.is_large || found.kind == PathKind::Missing) {
             return Some(Place::Folder(found.absolute));
         }
@@ -262,7 +264,7 @@ impl Project<'_> {
         let mut further = Vec::new();
         for mount in &mut mounts {
             let Some(path) = member.relative.get(&mount.target) else { continue };
-            // Trees that are older than the one around them stay where they are, and are mounted into it.
+            // A tree that was placed before the tree that contains it stays where it is, and gets a nested mount.
             let inner =
                 trees.keys().filter_map(|root| Some((root, below(path, root).filter(|rest| !rest.is_empty())?)));
             for (root, rest) in inner.filter(|(root, _)| is_apart(trees, root)) {
@@ -274,7 +276,8 @@ impl Project<'_> {
                 }
             }
             member.storage.relative.push(place(mount, path, trees, stack));
-            // Whether it is a file, and so whether a node may create it, shows only in some checkouts.
+            // Only some checkouts show whether the path is a file, which a node must not create. The others keep the
+            // present setting.
             let source = mount.source.clone();
             let is_same = |present: &&Mount| present.kind == MountKind::Bind && present.source == source;
             if let (Some(before), Some(bind)) = (member.present_mount(&mount.target).filter(is_same), &mut mount.bind)
@@ -304,7 +307,7 @@ pub(super) fn find<'t>(trees: &'t Trees, path: &str) -> Option<(&'t str, &'t Pla
     containing.max_by_key(|(root, _)| root.len()).map(|(root, place)| (root.as_str(), place))
 }
 
-/// Whether a tree is somewhere else than in the tree around it.
+/// Whether a tree is stored separately from the tree that contains its path.
 fn is_apart(trees: &Trees, root: &str) -> bool {
     match (root.rsplit_once('/').and_then(|(parent, _)| find(trees, parent)), &trees[root]) {
         (Some((outer, Place::Folder(around))), Place::Folder(own)) => below(around, own) != below(outer, root),
@@ -332,7 +335,7 @@ fn place(mount: &mut Mount, path: &str, trees: &Trees, stack: &str) -> RelativeM
         None => (String::new(), VolumeOptions::default()),
     };
     (mount.kind, mount.source, mount.bind) = (MountKind::Volume, source, None);
-    // A bind hides what the image has there.
+    // A bind mount hides the image's files at its target, so the volume that replaces it must not copy them.
     mount.volume = Some(VolumeOptions { no_copy: true, ..options });
     record
 }

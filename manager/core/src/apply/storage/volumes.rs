@@ -1,4 +1,5 @@
-//! Named volumes: which exist once, and whether the nodes' volumes are those that the file describes.
+//! Decides which named volumes exist once in the cluster and which once per node, and checks that the nodes' volumes
+//! match the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use super::{Project, Shared, Tie, constraints};
 
 /// The mounts of one volume.
 struct Use {
-    /// One of them; a file gives all the same options.
+    /// Any one of the mounts. A file gives all mounts of a volume the same options.
     mount: Mount,
     users: BTreeSet<usize>,
 }
@@ -77,7 +78,8 @@ impl Project<'_> {
         Some(Tie { storage: Shared::Volume(name), users })
     }
 
-    /// A volume of which each node has its own cannot be relied on to follow a service with new constraints.
+    /// Reports a loss if new constraints take a service off the nodes that have its per-node volume, which may not move
+    /// with it.
     fn check_reach(&mut self, name: &str, user: usize) {
         let (member, alone) = (&self.members[user], [user].into());
         let is_moved = member.present.as_ref().is_some_and(|present| {
@@ -99,7 +101,8 @@ impl Project<'_> {
         if let Some(member) = users.iter().map(|user| &self.members[*user]).find(|member| is_spread(&member.spec)) {
             return Some(format!("{} runs on several nodes", member.name()));
         }
-        // Copies that no task has used are the scheduler's to judge, unless they were made for the purpose.
+        // The scheduler chooses among copies that no task has used. Copies of an external volume count as intended,
+        // because the user created them.
         let is_in_use = self.recorded_volumes.contains(name) || self.checkout.external_volumes.contains(name);
         if let Some(nodes) = self.copies.get(name).filter(|nodes| nodes.len() > 1 && is_in_use) {
             return Some(format!("it has copies on {} already", self.node_names(nodes)));
@@ -111,7 +114,8 @@ impl Project<'_> {
             .then(|| format!("the constraints of {} exclude each other", self.service_names(users)))
     }
 
-    /// Whether it is on the disk of a node. The users of another kind run where it has been created.
+    /// Checks that an external volume exists, and returns whether it is a plain local volume. The users of any other
+    /// kind are restricted to the nodes on which it was created.
     fn find_external(&mut self, name: &str, users: &BTreeSet<usize>, first: usize) -> bool {
         let mut nodes = self.copies.get(name).cloned().unwrap_or_default();
         let mut is_plain = !nodes.is_empty();

@@ -61,8 +61,8 @@ fn order(steps: &mut [Step], trial: &dyn Trial) {
     }
 }
 
-/// Moves changes of one kind to `done`. One that is refused is tried again while others succeed: it may need a port
-/// that another one gives up.
+/// Tries changes of one kind, and moves the successful ones to `done`. A refused change is tried again as long as
+/// others succeed, because it may need a port that another change frees.
 fn run(mut left: Vec<Change>, done: &mut Vec<Change>, trial: &mut dyn Trial) -> Result<(), Vec<Refusal>> {
     loop {
         let (count, mut deferred, mut errors) = (left.len(), BTreeSet::new(), Vec::new());
@@ -99,7 +99,7 @@ fn execute(change: &Change, trial: &mut dyn Trial) -> Result<(), ControlError> {
     step.map_or(Ok(()), |step| trial.execute(step))
 }
 
-/// `left` names the changes of its kind that were not made.
+/// `left` names the changes of the same kind as `change` that were not made.
 fn explain(change: &Change, error: &ControlError, left: &BTreeSet<String>, trial: &dyn Trial) -> Refusal {
     let advice = match (&change.wanted, error) {
         (Object::Network(_) | Object::File(..), ControlError::NameConflict(_)) => {

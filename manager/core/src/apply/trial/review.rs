@@ -8,7 +8,7 @@ use skep_proto::model::node::Allowance;
 use skep_proto::model::stack::plan::{Plan, Refusal, Step};
 use skep_proto::model::stack::wanted::Wanted;
 
-/// `after` has the whole release. Returns warnings.
+/// `after` is the state with the whole release applied. Returns warnings.
 pub fn add_to(
     plan: &mut Plan,
     wanted: &Wanted,
@@ -25,7 +25,7 @@ pub fn add_to(
         let review = after.review(old.as_ref().map(|old| &old.spec), new.as_ref().map(|new| &new.spec));
         plan.notes.extend(review.notes);
         warnings.extend(review.warnings);
-        // The way back to an earlier release stays open.
+        // Faults only warn in a rollback, so that returning to an earlier release is always possible.
         if wanted.returns() {
             warnings.extend(review.faults);
         } else {
