@@ -29,7 +29,9 @@ fn decide(state: &dyn ClusterState, path: &str) -> Result<Write, ControlError> {
     let missing = || ControlError::NotFound { kind: "document", reference: path.to_owned() };
     let document = state.document(path).ok_or_else(missing)?;
     if document.check().is_ok() {
-        let text = format!("the document {path} can be read: only those that `skep doctor` names can be discarded");
+        let text = format!(
+            "the document {path} can be read: only unreadable documents, which `skep doctor` names, can be discarded"
+        );
         return Err(ControlError::InvalidArgument(text));
     }
     if Kind::of(&document) != Some(Kind::Namespace) {

@@ -91,8 +91,8 @@ impl Backend {
         let name = &spec.annotations.name;
         let warn = |(tag, _): (&String, _)| {
             format!(
-                "service {name} stays with the image that it is pinned to, although {tag} names a newer one: run that with \
-                 `docker service update --image {tag} {name}`"
+                "service {name} stays with the image that it is pinned to, although {tag} names a newer one: to run \
+                 the newer image, use `docker service update --image {tag} {name}`"
             )
         };
         present.iter().filter(|(tag, digest)| pinned[*tag] != *digest).map(warn).collect()

@@ -25,7 +25,7 @@ pub async fn put(control: &dyn ControlPlane, login: Login) -> Result<(), Control
     let login = Login { registry: canonical(server_host(&login.registry)), ..login };
     let parts = [&login.registry, &login.user, &login.password.0];
     if parts.iter().any(|part| part.is_empty()) || parts.iter().map(|part| part.len()).sum::<usize>() > MAX_BYTES {
-        let text = format!("a login has a registry, a user and a password, of at most {MAX_BYTES} bytes together");
+        let text = format!("a login needs a registry, a user and a password, of at most {MAX_BYTES} bytes together");
         return Err(ControlError::InvalidArgument(text));
     }
     let add = |stored: Option<Logins>| {

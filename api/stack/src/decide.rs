@@ -46,7 +46,7 @@ pub fn check(request: &Request) -> Result<(), StackError> {
     let services = services.iter().chain(followers).map(|(name, spec)| (name, &spec.annotations.name));
     let networks = request.wanted.networks.iter().map(|(name, spec)| (name, &spec.annotations.name));
     if let Some((name, _)) = services.chain(networks).find(|(name, own)| own != name) {
-        return invalid(format!("the spec of {name} needs this Name"));
+        return invalid(format!("the spec of {name} must have {name} as its Name"));
     }
     Ok(())
 }

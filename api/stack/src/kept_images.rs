@@ -71,8 +71,8 @@ pub async fn missing(backend: &Backend, request: &Request, state: &dyn ClusterSt
             searches.push(async move {
                 let why = backend.lacks_image(&image, auth).await?;
                 let message = format!(
-                    "the service {name} needs the image {image}, which no node has that is up ({why}): build or load it \
-                     again, or choose another revision"
+                    "the service {name} needs the image {image}, which is on no node that is up ({why}): build or \
+                     load it again, or choose another revision"
                 );
                 Some(Refusal { about: name, message })
             });

@@ -203,7 +203,9 @@ impl<'a> Scope<'a> {
 
     fn name(&self, kind: &str, name: &str, is_foreign: bool) -> Verdict {
         let is_own = self.is_prefixed(name, &['_']) && !is_foreign;
-        unless(is_own, || format!("the {kind} {name}: it is not one of {}_…", self.stack))
+        unless(is_own, || {
+            format!("the {kind} {name}: its name must begin with {}_ and must not belong to another stack", self.stack)
+        })
     }
 
     fn network_name(&self, name: &str) -> Verdict {
@@ -397,7 +399,9 @@ impl<'a> Scope<'a> {
                 TMPFS_OPTIONS.contains(&key) && !option.contains(',')
             };
             let mut options = mount.tmpfs.iter().flat_map(|tmpfs| &tmpfs.options);
-            return unless(options.all(is_plain), || format!("options of a tmpfs but {}", TMPFS_OPTIONS.join(", ")));
+            return unless(options.all(is_plain), || {
+                format!("options of a tmpfs other than {}", TMPFS_OPTIONS.join(", "))
+            });
         }
         if mount.kind == MountKind::Bind {
             return self.bind(mount);

@@ -79,8 +79,8 @@ impl OpenImages {
                         && backend.has_copy(pinned).await
                     {
                         warnings.push(format!(
-                            "{name} gets the image that it had before, since no node that answers has the tag {image}; \
-                             for another one, build, load or pull it"
+                            "{name} gets the image that it had before, since no node that answers has the tag \
+                             {image}; to run another image, build, load or pull that tag"
                         ));
                         image.clone_from(pinned);
                     }
@@ -92,8 +92,8 @@ impl OpenImages {
                     && let Some(kept) = newer_pin(state, &present, image, found)
                 {
                     warnings.push(format!(
-                        "{name} keeps its image: a node does not answer, and the {image} of the others may be older; \
-                         to take that one, write {image}@{digest}"
+                        "{name} keeps its image: a node does not answer, and {image} on the other nodes may be older; \
+                         to run that image anyway, write {image}@{digest}"
                     ));
                     *image = kept;
                 } else {

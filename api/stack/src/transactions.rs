@@ -130,7 +130,7 @@ impl Transactions {
                 Err(error) => return Err(error.into()),
             }
         }
-        Err(ControlError::FailedPrecondition("the stack is changed too often by others: apply again".into()).into())
+        Err(ControlError::FailedPrecondition("other clients keep changing the stack: apply again".into()).into())
     }
 
     /// The next transaction, with at most `limit` changes. Pure.

@@ -80,7 +80,7 @@ impl Shortfall {
                 searches.push(async move {
                     let why = match is_built {
                         true if backend.has_copy(image).await => return None,
-                        true => "no node has it that is up".to_owned(),
+                        true => "it is on no node that is up".to_owned(),
                         false => backend.lacks_image(image, auth).await?,
                     };
                     Some(Refusal { about: name.clone(), message: format!("{name} needs the image {image}: {why}") })

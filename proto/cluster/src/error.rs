@@ -41,8 +41,8 @@ pub enum ControlError {
     NoLeader,
     /// No answer in time; the change may have been committed.
     #[error(
-        "the managers did not answer in time; the change may still take effect: look before you repeat it. \
-         `skep doctor` names a full disk or a missing manager"
+        "the managers did not answer in time; the change may still take effect: check whether it has before you \
+         repeat it. `skep doctor` names a full disk or a missing manager"
     )]
     Timeout,
     #[error("{kind} {reference} not found")]

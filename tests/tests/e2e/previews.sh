@@ -86,7 +86,7 @@ echo sesame | says 'no password until' skep preview set --password-stdin
 says 'is a preview' ci apply -e pr-12 --wait=ready
 says ' 401' visit shop-pr-12.apps.test orders
 says order-1 visit shop-pr-12.apps.test orders -u preview:sesame
-refused 'as many previews' ci apply -e pr-13
+refused 'limit of previews' ci apply -e pr-13
 refused 'limited to stacks' ci apply -e staging
 refused 'is no preview' ci apply --stack shop-pr-13
 says pr-12 ci preview ls

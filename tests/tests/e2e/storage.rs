@@ -83,7 +83,7 @@ fn each_service_finds_its_data_after_an_update_a_drain_and_a_reboot() {
     let refusal = lab.docker("m1", &["start", id.trim()]).unwrap_err().to_string();
     assert!(refusal.contains("would write to the volume shop_media beside the task"), "{refusal}");
     lab.docker("m1", "rm shop-web-1").unwrap();
-    assert!(plan.contains("shop_archive runs on node w2, also when it is drained"), "{plan}");
+    assert!(plan.contains("shop_archive runs on node w2, even when that node is drained"), "{plan}");
     SEEN.iter().for_each(|(service, _)| drop(inside(&lab, service, &format!("touch /data/{service}")).unwrap()));
     each_sees_its_own(&lab);
     apply(&lab, COMPOSE, "2").unwrap();

@@ -200,7 +200,7 @@ fn a_new_stack_has_the_life_cycle_of_compose_unless_its_file_asks() {
 #[test]
 fn a_service_with_a_route_or_a_port_is_restarted_and_the_plan_names_the_others_once() {
     let file = |keys: &str| wanted(&format!("services: {{a: {{{keys}}}}}"));
-    let is_noted = |plan: &Plan| Shown(plan).to_string().contains("a crash ends demo_a");
+    let is_noted = |plan: &Plan| Shown(plan).to_string().contains("a crash leaves demo_a");
     for (keys, condition, has_note) in [
         ("image: x, x-route: a.test", "any", false),
         ("image: x, ports: ['80:80']", "on-failure", false),

@@ -361,7 +361,7 @@ fn a_constraint_that_moves_a_volume_says_so() {
     };
     let start = "node w1 does not satisfy the constraints of demo_db: the volume demo_data";
     assert_eq!(notes("!=w1", ""), format!("{start} will move to w2 or w3"));
-    assert_eq!(notes("==w9", ""), format!("{start} cannot move, because no other node does"));
+    assert_eq!(notes("==w9", ""), format!("{start} cannot move, because no other node satisfies them"));
     assert_eq!(
         notes("!=w1", "skep.volume-policy=stay"),
         format!("{start} stays there, because of skep.volume-policy=stay")

@@ -161,7 +161,8 @@ async fn restore(nodes: &dyn Nodes, request: &mut Request, known: &Known) -> Vec
             }
             for part in files.parts.iter().filter(|part| !part.image.is_empty()) {
                 if !nodes.fetch(&part.image).await {
-                    let message = format!("no node has the files that {} had then: apply them again", part.path);
+                    let message =
+                        format!("no node has the files that {} had in that revision: apply them again", part.path);
                     refusals.push(Refusal { about: service.clone(), message });
                 }
             }

@@ -33,23 +33,26 @@ pub fn changes(path: &str, (old, new): (&Listing, &Listing), keeps_untracked: bo
 pub fn conflict(path: &str, conflicts: &Sample) -> String {
     format!(
         "{} changed both here and in the cluster: `--keep-data {path}` keeps the cluster's version, and sends no more \
-         files there; `--send-files {path}` replaces it by yours",
+         files there; `--send-files {path}` replaces the cluster's version with yours",
         within(path, conflicts)
     )
 }
 
 pub fn modified(path: &str, modified: &Sample) -> String {
     format!(
-        "your changes in {path} are not sent: it is data, since containers have changed {}; `--send-files {path}` sends \
-         them all the same, `--keep-data {path}` ends this warning",
+        "your changes in {path} are not sent: the path counts as data, since containers have changed {}; \
+         `--send-files {path}` sends them all the same, `--keep-data {path}` ends this warning",
         within(path, modified)
     )
 }
 
 pub fn lost(path: &str, lost: &Sample, knows_flags: bool, is_unsure: bool) -> String {
     let way = match knows_flags {
-        true => format!("`--keep-files {path}` keeps those that you lack or name in .skepignore, and sends the rest"),
-        false => format!("upgrade this client, or accept that with `--send-files {path}`"),
+        true => format!(
+            "`--keep-files {path}` keeps the files that your checkout lacks or that .skepignore names, and sends the \
+             rest"
+        ),
+        false => format!("upgrade this client, or accept the loss with `--send-files {path}`"),
     };
     let tracked = if is_unsure { "may not have tracked" } else { "did not track" };
     format!(
@@ -101,8 +104,8 @@ pub fn damaged(path: &str) -> String {
 
 pub fn not_compared(path: &str, why: &str) -> String {
     format!(
-        "{path} cannot be compared with the cluster's ({why}); if containers have changed sent files there, it gets none, \
-         and the first start fails"
+        "{path} cannot be compared with the cluster's ({why}); if containers have changed sent files there, no files \
+         are sent to it, and the first start fails"
     )
 }
 

@@ -102,7 +102,7 @@ pub(super) fn changed(old: Option<&Source>, request: &FollowRequest) -> Result<S
 pub(super) fn source(request: FollowRequest) -> Result<Source, String> {
     let url = request.url.clone();
     if !(GitAddress::is_remote(&url) || url.starts_with("github.com/")) || url.contains(['#', '?']) {
-        return Err("the address is https://HOST/PATH or git@HOST:PATH; name a branch with --branch".to_owned());
+        return Err("the address must be https://HOST/PATH or git@HOST:PATH; name a branch with --branch".to_owned());
     }
     let parsed = GitAddress::parse(&url).map_err(|why| format!("the address cannot be used: {why}"))?;
     let (user, own) = parsed.login.split_once(':').unwrap_or((&parsed.login, ""));
@@ -130,7 +130,10 @@ fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source,
         return Err("--ssh-key needs the private key, without a passphrase".to_owned());
     }
     if interval > 0 && interval < MIN_INTERVAL.as_secs() {
-        return Err(format!("the interval is at least {}s, or 0s for the webhook alone", MIN_INTERVAL.as_secs()));
+        return Err(format!(
+            "the interval must be at least {}s, or 0s to rely on the webhook alone",
+            MIN_INTERVAL.as_secs()
+        ));
     }
     let is_inside = |file: &&String| {
         !file.is_empty()

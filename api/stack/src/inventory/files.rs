@@ -36,12 +36,16 @@ pub fn locate(
         (all.name, all.kind) = (first.to_owned(), StorageKind::Volume(first.to_owned()));
     }
     let Some((storage, path)) = find(&entries, &name.path) else {
-        let text = format!("it is in no storage of the stack {stack}: `skep stack storage ls {stack}` lists that");
+        let text =
+            format!("it is in no storage of the stack {stack}: `skep stack storage ls {stack}` lists its storage");
         return Err(StackError::NotFound(text));
     };
     if matches!(operation, FileOperation::Reset { .. }) && storage.origin == Origin::External && !storage.is_relative()
     {
-        return Err(refused("an absolute path or an external volume is not the stack's to delete".into()));
+        return Err(refused(
+            "an absolute path or an external volume does not belong to the stack, and cannot be deleted through it"
+                .into(),
+        ));
     }
     if operation.is_change() && state.volumes().iter().any(|record| storage.is_in(record.name()) && record.is_busy()) {
         return Err(refused("it is being moved or restored".into()));

@@ -109,7 +109,8 @@ fn removable(state: &dyn ClusterState, stack: &str, name: &str) -> Result<Storag
     let named = list(state, stack)?.into_iter().filter(|one| one.storage.name == name || one.storage.key() == name);
     // Of two with one name, this is the external one, which loses no data.
     let Some(Listed { storage, mut services, .. }) = named.max_by_key(|one| one.storage.key() == name) else {
-        let text = format!("the stack {stack} has no storage {name}: `skep stack storage ls {stack}` lists it");
+        let text =
+            format!("the stack {stack} has no storage {name}: `skep stack storage ls {stack}` lists its storage");
         return Err(StackError::NotFound(text));
     };
     let is_own = storage.origin != Origin::External;

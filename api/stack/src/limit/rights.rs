@@ -59,7 +59,7 @@ impl Scope<'_> {
     }
 
     pub(super) fn bind(&self, mount: &Mount) -> Verdict {
-        let what = format!("the mount of {}: take a volume", mount.source);
+        let what = format!("the mount of {}: use a volume", mount.source);
         unless(is_fixed(&mount.source), || what.clone())?;
         let options = mount.bind.clone().unwrap_or_default();
         self.option("bind.propagation", !options.propagation.ends_with("shared"), &what)?;

@@ -77,7 +77,7 @@ pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>
     let age = written(*age);
     let mut notes = control.current_state().await?.points(stack)?.job.map(|job| job.notes).unwrap_or_default();
     notes.push(format!(
-        "{stack} is a preview: it ends with its data {age} after its last deployment, or when it is removed"
+        "{stack} is a preview: it is deleted with its data {age} after its last deployment, or when you remove it"
     ));
     Ok(notes)
 }

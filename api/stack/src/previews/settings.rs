@@ -79,10 +79,10 @@ impl SettingsChange {
         let within = |value: Option<u64>, range: RangeInclusive<u64>, rule: &str| {
             if value.is_none_or(|value| range.contains(&value)) { Ok(()) } else { Err(rule.to_owned()) }
         };
-        within(self.max, 0..=500, "--max is a number from 0 to 500")?;
-        within(self.memory, 32 << 20..=1 << 40, "--memory is a size from 32m to 1024g")?;
-        within(self.idle, 5..=30 * DAY, "--idle is a duration from 5s to 30d")?;
-        within(self.age, 60..=365 * DAY, "--age is a duration from 1m to 365d")?;
+        within(self.max, 0..=500, "--max must be a number from 0 to 500")?;
+        within(self.memory, 32 << 20..=1 << 40, "--memory must be a size from 32m to 1024g")?;
+        within(self.idle, 5..=30 * DAY, "--idle must be a duration from 5s to 30d")?;
+        within(self.age, 60..=365 * DAY, "--age must be a duration from 1m to 365d")?;
         let patterns = self.branches.as_deref().unwrap_or_default();
         if patterns.len() > MAX_PATTERNS || patterns.iter().any(|pattern| pattern.len() > MAX_TEXT) {
             return Err(format!("--branches takes {MAX_PATTERNS} patterns of {MAX_TEXT} characters at most"));

@@ -40,7 +40,8 @@ struct Renamer<'a> {
 pub fn rename(point: &mut Point, to: &str) -> Result<Vec<String>, String> {
     if !point.wanted.objects.is_empty() || point.wanted.services.is_empty() {
         return Err(
-            "a stack of Kubernetes manifests has its namespaces once: copy its volumes with `skep volume restore --as`"
+            "a stack of Kubernetes manifests cannot be copied, because its namespaces can exist only once: copy its \
+             volumes with `skep volume restore --as`"
                 .into(),
         );
     }

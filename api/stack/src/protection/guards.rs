@@ -45,7 +45,10 @@ pub fn keep(point: &mut Point, present: &BTreeMap<String, Labels>) -> Vec<String
         let (Some(routes), before) = (present.get(name), spec.annotations.labels.clone()) else { continue };
         spec.set_route_labels(routes.clone());
         if routes.is_empty() {
-            notes.push(format!("{name} has no route until the next apply, because the backup lacks its later guard"));
+            notes.push(format!(
+                "{name} has no route until the next apply, because the backup lacks the guard that was \
+             added to the route later"
+            ));
         } else if before != spec.annotations.labels {
             notes.push(format!("{name} keeps its present routes, because they have a guard"));
         }

@@ -85,7 +85,7 @@ pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy:
         .find(|name| !storage.contains(name))
     {
         return Err(StackError::Invalid(format!(
-            "the stack {stack} has no storage {name}: `skep stack protection {stack}` lists it"
+            "the stack {stack} has no storage {name}: `skep stack protection {stack}` lists its storage"
         )));
     }
     let next = |stored: Option<Stack>| {
@@ -146,7 +146,9 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
         Work::Copy { .. } => return Err(StackError::Invalid("data is copied only for a new preview".into())),
         Work::Restore(points::Restore { snapshots: Some(snapshots), target, .. }) => {
             if state.nodes().iter().any(|node| node.manager.is_some() && !node.supports(Feature::Reboots)) {
-                return Err(failed("a manager runs a release that restores no stack from snapshots: upgrade it first"));
+                return Err(failed(
+                    "a manager runs a release that cannot restore a stack from snapshots: upgrade all managers first",
+                ));
             }
             if snapshots.stack == stack {
                 return Err(StackError::Invalid("snapshots are restored only as a copy of their stack".into()));
@@ -216,7 +218,7 @@ pub(crate) fn note(wanted: &Wanted, state: &dyn ClusterState) -> Result<Option<S
         let is_on = after.is_some_and(|policy| policy.is_on);
         return Ok(Some(match is_on {
             true => {
-                format!("x-protect sets the stack's protection: `skep stack protection {name}` shows how far it is")
+                format!("x-protect sets the stack's protection: `skep stack protection {name}` shows the progress")
             }
             false => "x-protect declines the stack's protection".to_owned(),
         }));

@@ -383,12 +383,13 @@ fn select(
     stack: &str,
 ) -> Result<(), StackError> {
     if point.wanted.name != stack {
-        return Err(failed("a copy of a stack has all its storage"));
+        return Err(failed("a copy of a stack always has all its storage, so single paths cannot be chosen"));
     }
     if let Some(path) = paths.iter().find(|path| point.parts.iter().all(|part| part.name != **path)) {
         let names = Vec::from_iter(point.parts.iter().map(|part| part.name.clone())).join(", ");
         return Err(failed(format!(
-            "the backup has no storage {path}, but: {names}. For single files, restore with --as, and use `skep stack files get`"
+            "the backup has no storage {path}; it has: {names}. For single files, restore with --as, and use `skep \
+             stack files get`"
         )));
     }
     point.parts.retain(|part| paths.contains(&part.name));
@@ -399,7 +400,7 @@ fn select(
         .find(|part| !services.is_empty() && !services.iter().any(|service| part.is_mounted_by(&service.spec)))
     {
         Some(part) => Err(failed(format!(
-            "no service mounts {} where it was then: restore the whole stack{}",
+            "no service mounts {} where it was mounted at the time of the backup: restore the whole stack{}",
             part.name,
             if point.wanted.services.is_empty() { "" } else { ", or a copy with --as" }
         ))),
@@ -420,7 +421,7 @@ fn remarks(point: &Point, state: &dyn ClusterState) -> Vec<String> {
     notes.extend(state.stack(stack).into_iter().flat_map(|present| returning_settings(&present, &point.stack)));
     if let (Some(url), None) = (&point.followed, state.document(&Follow::path(stack))) {
         notes.push(format!(
-            "the stack followed a repository: `skep stack follow {stack} {}` continues that",
+            "the stack followed a repository: `skep stack follow {stack} {}` follows it again",
             quote(url)
         ));
     }
@@ -433,9 +434,12 @@ fn returning_settings(present: &Stack, saved: &Stack) -> Vec<String> {
     let variables = Vec::from_iter(restored.variables.into_keys().filter(|name| !present.variables.contains_key(name)));
     let named = [("rights", rights), ("variables", variables)].into_iter().filter(|(_, names)| !names.is_empty());
     let mut notes =
-        Vec::from_iter(named.map(|(what, names)| format!("the backup's {what} return: {}", names.join(", "))));
+        Vec::from_iter(named.map(|(what, names)| format!("the backup's {what} are restored: {}", names.join(", "))));
     if restored.protection != present.protection {
-        notes.push(format!("the backup's protection returns: `skep stack protection {}` shows it", present.name));
+        notes.push(format!(
+            "the backup's protection settings are restored: `skep stack protection {}` shows them",
+            present.name
+        ));
     }
     notes
 }

@@ -67,8 +67,9 @@ pub async fn find(volumes: NewVolumes, control: &dyn ControlPlane) -> Vec<EmptyS
         let (number, size) = (count(all.len(), "backup"), bytes(all.last()?.size));
         // By then the latest may be one of the empty volume.
         let id = all.last()?.id.get(..8)?;
-        let what =
-            format!("the target {target} has {number} of it, the latest with {size}: `{option} {id}` brings that data");
+        let what = format!(
+            "the target {target} has {number} of it, the latest with {size}: `{option} {id}` restores that data"
+        );
         Some((volume.to_owned(), what))
     };
     let mut questions = Vec::new();

@@ -604,7 +604,7 @@ fn a_volume_of_an_image_that_could_not_be_read_is_not_dropped_without_consent() 
     site.facts.present = site.facts.replaced.clone();
     for next in ["db: init: true", "db: volumes: ['v:/db']"] {
         let loss = site.apply(&[next], "v: ").unwrap_err();
-        assert!(loss.starts_with("demo_db:/db starts without what the present tasks have"), "{loss}");
+        assert!(loss.starts_with("demo_db:/db starts without the data that the present tasks have"), "{loss}");
     }
     site.facts.present.insert("demo_db".into(), Some(Vec::new()));
     site.apply(&["db: init: true"], "").expect("only the new image has the volume");

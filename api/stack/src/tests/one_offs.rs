@@ -29,7 +29,7 @@ fn a_rollback_names_older_secrets_and_can_keep_those_of_today() {
     let mut request = cluster.request(&file(2, "KEY"));
     request.contents[0].as_mut().unwrap().data.0 = b"rotated".to_vec();
     cluster.run(request);
-    let note = "gets an older secret again (demo_key in place of demo_key-2); --keep-secrets keeps today's";
+    let note = "gets an older secret again (demo_key in place of demo_key-2); --keep-secrets keeps the current secrets";
     assert!(cluster.under_new_leader().roll_back(None).text.contains(note));
 
     let revisions = cluster.history().revisions;

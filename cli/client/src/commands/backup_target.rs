@@ -109,7 +109,10 @@ pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> 
             let new =
                 NewTarget { name, secret, password, retire_as: retire_as.unwrap_or_default(), ..bucket.read(url)? };
             let TargetPassword { password } = parse(&client.post("/skep/backup-targets", &new).await?)?;
-            eprintln!("Keep this recovery password outside the cluster. Without it, no backup outlives the managers:");
+            eprintln!(
+                "Keep this recovery password outside the cluster. Without it, no backup can be restored once the \
+                 managers are lost:"
+            );
             println!("{}", password.0);
             if new.url.starts_with("s3://") {
                 advise(

@@ -83,7 +83,9 @@ fn render(diagnosis: &Diagnosis, verbose: bool, one: bool) -> Vec<String> {
     // Only a manager has findings.
     if !diagnosis.whole && !one && diagnosis.findings.is_empty() {
         lines.push(
-            "No manager runs on this node, so this is what it sees itself; ask a manager for the whole cluster.".into(),
+            "No manager runs on this node, so these are only the node's own checks; ask a manager for the whole \
+             cluster."
+                .into(),
         );
     }
     lines

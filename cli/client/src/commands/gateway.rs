@@ -183,7 +183,10 @@ pub async fn run_route(command: RouteCommand, client: &Client) -> anyhow::Result
         RouteAction::Renew { hosts, revoke, .. } => {
             let answer = client.post("/skep/certificates/renew", &Renewal { hosts, revoke }).await?;
             serde_json::from_slice::<Vec<String>>(&answer)?.iter().for_each(|host| println!("{host}"));
-            eprintln!("These are being replaced. If that fails, `skep doctor` says why. Certificates in secrets stay.");
+            eprintln!(
+                "These certificates are being replaced. If that fails, `skep doctor` says why. Certificates in \
+                 secrets stay."
+            );
             if revoke {
                 eprintln!("Certificates of the cluster's own root end only with `skep swarm ca --rotate`.");
             }
@@ -262,7 +265,7 @@ pub async fn run(command: GatewayCommand, client: &Client) -> anyhow::Result<()>
 impl UpdateFlags {
     fn apply(self, settings: &mut GatewaySettings) -> anyhow::Result<()> {
         let network = |text: &String| {
-            parse_network(text).with_context(|| format!("--trusted-proxy is like 192.0.2.0/24, not {text:?}"))
+            parse_network(text).with_context(|| format!("--trusted-proxy must look like 192.0.2.0/24, not {text:?}"))
         };
         let read = |file: String| match file.is_empty() {
             true => Ok(file),
@@ -294,7 +297,7 @@ impl WayInFlags {
             "" => Ok(RecordSettings::default().ttl_seconds),
             _ => parse_typed_duration(&text)
                 .and_then(|time| time.as_secs().try_into().ok())
-                .with_context(|| format!("--dns-ttl is a duration like 30s, not {text:?}")),
+                .with_context(|| format!("--dns-ttl must be a duration like 30s, not {text:?}")),
         };
         if self.dns_records.unwrap_or(settings.records.is_some() && settings.dns.is_some()) {
             let records = settings.records.get_or_insert_default();
@@ -308,8 +311,9 @@ impl WayInFlags {
         if let Some(text) = self.floating_address {
             let command = settings.floating.take().map(|earlier| earlier.command).unwrap_or_default();
             if !text.is_empty() {
-                let address =
-                    text.parse().with_context(|| format!("--floating-address is like 192.0.2.9, not {text:?}"))?;
+                let address = text
+                    .parse()
+                    .with_context(|| format!("--floating-address must look like 192.0.2.9, not {text:?}"))?;
                 settings.floating = Some(FloatingAddress { address, command });
             }
         }
@@ -334,7 +338,7 @@ impl DnsFlags {
             "" => Ok(DnsSettings::default().wait_seconds),
             _ => parse_typed_duration(&text)
                 .and_then(|time| time.as_secs().try_into().ok())
-                .with_context(|| format!("--dns-wait is a duration like 90s, not {text:?}")),
+                .with_context(|| format!("--dns-wait must be a duration like 90s, not {text:?}")),
         };
         let zones = self.dns_zone.iter().map(|zone| zone.trim_end_matches('.').to_ascii_lowercase());
         set(&mut dns.provider, self.dns_provider);

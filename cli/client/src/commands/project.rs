@@ -103,7 +103,10 @@ impl StackName {
     pub async fn for_change(self, client: &Client) -> anyhow::Result<String> {
         let (is_environment, stack) = (self.environment.name().is_some(), self.get()?);
         if is_environment && let Some(last) = super::apply::cluster::last_revision(client, &stack).await? {
-            ensure!(last.wanted.environment().is_some(), "the stack {stack} is no environment: name it, without -e");
+            ensure!(
+                last.wanted.environment().is_some(),
+                "the stack {stack} is no environment: give the stack's name, and omit -e"
+            );
         }
         Ok(stack)
     }

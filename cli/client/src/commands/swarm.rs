@@ -217,7 +217,7 @@ async fn join_token(client: &Client, role: &str, quiet: bool, rotate: bool) -> a
     let rotation = match role {
         "worker" => "&rotateWorkerToken=true",
         "manager" => "&rotateManagerToken=true",
-        _ => anyhow::bail!("the role is worker or manager, not {role:?}"),
+        _ => anyhow::bail!("the role must be worker or manager, not {role:?}"),
     };
     if rotate {
         put(client, &client.get_for_update("/swarm").await?, rotation).await?;
@@ -273,8 +273,8 @@ async fn print_dropped(client: &Client) -> anyhow::Result<()> {
     let info = info(client).await?;
     for manager in info.remote_managers.iter().flatten().filter(|manager| manager.node_id != info.node_id) {
         println!(
-            "Removing manager {} at {}: it must leave with --force and join again. Start no two such managers before \
-             that: they would continue as the old cluster.",
+            "Removing manager {} at {}: it must leave with --force and join again. Until then, do not start two of \
+             the removed managers: they would continue as the old cluster.",
             manager.node_id, manager.addr
         );
     }

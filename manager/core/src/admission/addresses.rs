@@ -35,7 +35,7 @@ fn obstacle(spec: &ServiceSpec, address: IpAddr, network: &Network, state: &Stat
         return Some(format!("it is in no subnet of the network {name}"));
     };
     if [subnet.gateway, subnet.subnet.network(), subnet.subnet.broadcast()].contains(&address) {
-        return Some(format!("the network {name} needs it itself"));
+        return Some(format!("it is the gateway, network or broadcast address of the network {name}"));
     }
     if let Some(other) = owner(spec, network, address, state) {
         return Some(format!("the service {} has it", other.spec.annotations.name));

@@ -70,7 +70,7 @@ pub fn open(address: &str, state: &State) -> Result<Change, ControlError> {
     if let Some((_, service)) = state.routes().find(|(route, _)| route.address() == address) {
         let name = &service.spec.annotations.name;
         return Err(ControlError::FailedPrecondition(format!(
-            "the route {address} belongs to service {name}: remove it there"
+            "the route {address} belongs to service {name}: remove it from that service"
         )));
     }
     closed(address, state)

@@ -59,7 +59,7 @@ fn check_nodes(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> 
     let mut nodes = state.nodes().values().filter(|node| is_new || node.manager.is_some());
     match nodes.find(|node| !node.supports(Feature::Compose) && !node.description.hostname.is_empty()) {
         Some(node) => Err(ControlError::FailedPrecondition(format!(
-            "the service has {feature}, and the node {} runs a release without that: upgrade all nodes first",
+            "the service has {feature}, and the node {} runs a release without that feature: upgrade all nodes first",
             node.description.hostname
         ))),
         None => Ok(()),

@@ -18,7 +18,8 @@ pub fn refusals(wanted: &Wanted, history: &History, state: &dyn ClusterState) ->
     };
     let (stack, name, mut all) = (&wanted.name, &environment.name, Vec::new());
     if history.last().is_some_and(|last| last.wanted.environment().is_none()) {
-        let message = format!("the stack {stack} exists, and is no environment: --force makes it {name}");
+        let message =
+            format!("the stack {stack} exists, and is no environment: --force turns it into the environment {name}");
         all.push(Refusal { about: stack.clone(), message });
     }
     let (known, others) = (stack_storage::known(state, stack)?.entries, stack_storage::of_others(state, stack));
@@ -26,8 +27,8 @@ pub fn refusals(wanted: &Wanted, history: &History, state: &dyn ClusterState) ->
         let is_among = |entries: &[_]| entries.iter().any(|other| storage.has_data_of(other));
         if is_among(&others) && !is_among(&known) {
             let message = format!(
-                "{} has the data of another stack: give {name} its own, in the variable or file that names it; --force \
-                 shares it",
+                "{} has the data of another stack: give {name} its own storage, by changing the variable or file that \
+                 names it; --force shares the data",
                 storage.name
             );
             all.push(Refusal { about: storage.name, message });
@@ -50,8 +51,8 @@ fn lost_hosts(wanted: &Wanted, last: &Wanted) -> Option<Refusal> {
     let host = present.first()?;
     let is_other = files(wanted)? != files(last)? && !new.is_empty() && present.is_disjoint(&new);
     let message = format!(
-        "with these other files of variables, {stack} would no longer serve {host}: for a second environment, run \
-         `skep apply -e NAME`; --force changes this stack"
+        "these env files differ from the last apply's, and with them {stack} would no longer serve {host}: for a \
+         second environment, run `skep apply -e NAME`; --force changes this stack"
     );
     is_other.then(|| Refusal { about: stack.clone(), message })
 }

@@ -236,7 +236,10 @@ fn hidden_services(state: &dyn ClusterState, wanted: &Wanted) -> Vec<String> {
     let all = all.flat_map(|(namespace, pods)| pods.services.iter().map(move |own| (namespace, &own.service.name)));
     let hidden = all.filter(|(namespace, name)| state.document(&Document::path("services", namespace, name)).is_some());
     let warning = |(namespace, name)| {
-        format!("the Service {name} has no effect while kubectl has one: kubectl delete service {name} -n {namespace}")
+        format!(
+            "the Service {name} has no effect while kubectl has one of the same name: remove that one with `kubectl \
+             delete service {name} -n {namespace}`"
+        )
     };
     hidden.map(warning).collect()
 }

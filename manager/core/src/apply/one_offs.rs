@@ -173,6 +173,7 @@ fn older_secrets(step: &Step, observed: &Observed) -> Option<String> {
     let Step::ChangeService { name, spec, .. } = step else { return None };
     let all = newer_secrets(spec, &observed.services.get(name)?.spec);
     let pairs = Vec::from_iter(all.iter().map(|(old, today)| format!("{old} in place of {today}"))).join(", ");
-    (!all.is_empty())
-        .then(|| format!("service {name} gets an older secret again ({pairs}); --keep-secrets keeps today's"))
+    (!all.is_empty()).then(|| {
+        format!("service {name} gets an older secret again ({pairs}); --keep-secrets keeps the current secrets")
+    })
 }

@@ -125,7 +125,7 @@ fn more_errors(input: &Input<'_>, watch: &mut Watch) -> Option<String> {
     }
     let before = match watch.before {
         Some(old) => format!("before it {} of {}", old.failures, old.requests),
-        None => "the new leader does not know how many did before".to_owned(),
+        None => "the new leader does not know how many failed before".to_owned(),
     };
     Some(format!("{} of {} requests have failed, and {before}", new.failures, new.requests))
 }

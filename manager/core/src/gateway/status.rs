@@ -50,7 +50,7 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
         let route = address.to_string();
         if !served.contains(&route) {
             let problem = format!(
-                "it was a guarded route of {service}; `skep route rm {}` leaves it to wider routes",
+                "it was a guarded route of {service}; `skep route rm {}` lets routes with a wider match answer it",
                 quote(&route)
             );
             all.push(RouteStatus { route, removed_service: service, problem, ..RouteStatus::default() });

@@ -100,7 +100,7 @@ fn trouble(state: &View, member: &Member) -> Option<String> {
         if let Some(task) = rollout.earlier_migration {
             let container = ContainerId::of_task(task, 0).to_string();
             return Some(format!(
-                "waits for the migration of an earlier release; `skep stop {container:.12}` ends that"
+                "waits for the migration of an earlier release; `skep stop {container:.12}` stops that migration"
             ));
         }
         // Before its first task, an update waits for dependencies or runs its pre-deploy steps.

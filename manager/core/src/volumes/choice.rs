@@ -33,14 +33,15 @@ pub enum ChoiceError {
         "service {service} still uses {volume} on node {node}: stop it first (docker service scale {service}=0), then copy the data"
     )]
     InUse { volume: String, node: String, service: String },
-    #[error("the volume {0} is being moved: wait for that, or end it with `skep volume move {0} --cancel`")]
+    #[error("the volume {0} is being moved: wait for the move, or cancel it with `skep volume move {0} --cancel`")]
     Moving(String),
-    #[error("the volume {0} is being restored or fails over: wait for that, or end it with --cancel")]
+    #[error("the volume {0} is being restored or fails over: wait until that has finished, or end it with --cancel")]
     Recovering(String),
     #[error("no copy of {0} is lost: remove the volume on its node instead")]
     NotLost(String),
     #[error(
-        "service {service} waits for {volume} and would start without its data: remove the service first, or agree to that with `skep volume use {volume} NODE --empty`"
+        "service {service} waits for {volume} and would start without its data: remove the service first, or let it \
+         start empty with `skep volume use {volume} NODE --empty`"
     )]
     Awaited { volume: String, service: String },
 }

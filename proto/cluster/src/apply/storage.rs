@@ -110,38 +110,48 @@ impl EmptyStart {
         let name = &self.name;
         match &self.beside {
             Beside::Renamed { target, old, place } => format!(
-                "{target} was {old} and is now {name}, but what containers wrote there is in {place}, and does not \
-                 follow: mount that again, or mount both and copy the data"
+                "{target} was {old} and is now {name}, but what containers wrote there is in {place}, and is not \
+                 carried over: mount the old storage again, or mount both and copy the data"
             ),
             Beside::OutOfReach { node, services } => format!(
                 "{name} is on {node}, where {services} can no longer run, and starts empty elsewhere: copy it to another \
                  node first"
             ),
             Beside::SilentNodes(nodes) => {
-                format!("{nodes} did not answer, and may have {name}, which starts empty elsewhere: wait for that")
+                format!(
+                    "{nodes} did not answer, and may have {name}, which starts empty elsewhere: apply again when all \
+                     nodes answer"
+                )
             }
             Beside::Missing(place) => {
-                format!("{name} was {place}, which is gone, and starts without that: if it has moved, apply from there")
+                format!(
+                    "{name} was {place}, which is gone, so it starts without that data: if the project has moved, \
+                     apply from its new directory"
+                )
             }
             Beside::Unrecorded(volume) => {
                 format!(
-                    "{name} starts without the volume {volume}, which seems to be a path in it: mount that path too"
+                    "{name} starts without the volume {volume}, which seems to hold a path below {name}: mount that \
+                     path too"
                 )
             }
             Beside::Unnamed => format!(
-                "{name} starts without what the present tasks have there, in volumes that end with them: save that with \
-                 `skep cp` first"
+                "{name} starts without the data that the present tasks have there, in anonymous volumes that are \
+                 removed with them: save the data with `skep cp` first"
             ),
             Beside::Folder(place) => {
-                format!("{name} starts empty, but {place} has content: to keep that, add --import {name}=NODE:/FOLDER")
+                format!(
+                    "{name} starts empty, but {place} has content: to keep that content, add --import \
+                     {name}=NODE:/FOLDER"
+                )
             }
             Beside::Container { container, stack } => format!(
                 "{name} is from an earlier apply, and lacks what the container {container} has written since: after `skep \
                  stack storage rm {stack} {name}` it is copied again"
             ),
             Beside::OtherStack => format!(
-                "{name} starts without what another stack has under that path: stacks share only an absolute path or an \
-                 external volume"
+                "{name} starts without the data that another stack has under that path: stacks share only an absolute \
+                 path or an external volume"
             ),
             Beside::Backups(what) => format!("{name} starts empty, but {what}"),
         }

@@ -359,7 +359,10 @@ impl Exposed {
                 format!("{name} cannot be protected: it has options or a plugin, and no node keeps its data")
             }
             Obstacle::Apart => {
-                format!("{name} fails over apart from other data of the stack: no node suits all their services")
+                format!(
+                    "{name} fails over apart from other data of the stack: no node suits all the services that use \
+                     the data"
+                )
             }
         })
     }

@@ -119,6 +119,6 @@ fn why_not_port(port: &PortConfig) -> Option<(String, Right)> {
         Protocol::Udp => "/udp",
         Protocol::Sctp => "/sctp",
     };
-    let what = format!("the port {number}: take a route, or a port from {PORTS:?}");
+    let what = format!("the port {number}: use a route, or a port from {PORTS:?}");
     Some((what, Right::new(RightKind::Port, format!("{place}{protocol}"))))
 }

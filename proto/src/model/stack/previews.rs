@@ -72,9 +72,9 @@ pub struct Preview {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Obstacle {
-    #[error("the project has as many previews as it may: remove one, or raise `skep preview set --max`")]
+    #[error("the project has reached its limit of previews: remove one, or raise `skep preview set --max`")]
     Full,
-    #[error("a stack that is no preview has its name")]
+    #[error("the preview's name is taken by a stack that is no preview")]
     NameTaken,
     #[error("the last preview of this name is still being removed")]
     Ending,

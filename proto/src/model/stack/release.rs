@@ -205,7 +205,7 @@ impl Failure {
         if self.is_of_one_off {
             let service = &self.service;
             return vec![format!(
-                "no service waits for {service}, so nothing was undone: the others have the new version"
+                "no service waits for {service}, so nothing was undone: the other services have the new version"
             )];
         }
         let mut lines = self.undo.lines();
@@ -247,7 +247,7 @@ impl Undo {
         let parts = [
             ("back at the earlier version", &self.restored),
             ("removed again", &self.removed),
-            ("guarded paths stay closed until a service has them, or `skep route rm`", &self.closed),
+            ("guarded paths stay closed until a service has them again, or you run `skep route rm`", &self.closed),
             ("left at the new version", &started),
             ("still waiting to start the new version", &self.unstarted),
             ("handed back to Compose", &self.restarted),

@@ -41,7 +41,7 @@ fn text(directory: &Path, flags: &InitFlags) -> anyhow::Result<String> {
     let (keys, port) = match std::fs::read(directory.join("Dockerfile")) {
         Ok(dockerfile) => {
             let port = flags.port.or_else(|| exposed(&String::from_utf8_lossy(&dockerfile)));
-            let port = port.context("the Dockerfile exposes no port: name the one of your program with --port")?;
+            let port = port.context("the Dockerfile exposes no port: name your program's port with --port")?;
             (
                 "build: .\n    env_file: [{path: .env, required: false}]    # also those of `skep env set`".to_owned(),
                 port,
@@ -60,7 +60,10 @@ fn text(directory: &Path, flags: &InitFlags) -> anyhow::Result<String> {
         Some(host) => {
             let route = format!("{host} -> {port}");
             let labels = [(skep_proto::labels::ROUTE_LABEL.to_owned(), route.clone())].into();
-            ensure!(skep_proto::model::route::read(&labels).is_ok(), "--route is like shop.example.com, not {host:?}");
+            ensure!(
+                skep_proto::model::route::read(&labels).is_ok(),
+                "--route must look like shop.example.com, not {host:?}"
+            );
             format!("{route:?}")
         }
         None => format!("{port}    # or shop.example.com -> {port}"),

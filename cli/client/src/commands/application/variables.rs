@@ -171,8 +171,8 @@ impl ReleaseFlags {
             warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
             for name in unused.iter().filter(|name| change.set.contains_key(*name)) {
                 eprintln!(
-                    "warning: no service uses {name}: write `{name}:` in the environment of one, without a fixed value, \
-                     and run `skep apply`"
+                    "warning: no service uses {name}: write `{name}:` in the environment of a service, without a \
+                     fixed value, and run `skep apply`"
                 );
             }
             match request {

@@ -51,8 +51,8 @@ pub async fn keep_apart(stack: &mut Stack, production: &str, client: &Client) ->
             && checkout.paths.values().any(|own| own.absolute == *path && written.contains(&path.as_str()))
         {
             anyhow::bail!(
-                "production keeps its data in {} of this directory, so {} cannot start with that: apply it from \
-                 another checkout, or mount something else in its own Compose file",
+                "production keeps its data in {} of this directory, so {} cannot start with that folder: apply it \
+                 from another checkout, or mount something else in its own Compose file",
                 storage.name,
                 stack.name
             );

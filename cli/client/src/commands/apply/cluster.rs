@@ -55,7 +55,9 @@ pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer
     }
     let in_doubt = |error: anyhow::Error| match request.dry_run || error.is::<ApiError>() {
         true => explained(error),
-        false => error.context("the apply may have been written; the same files again show that, and do the rest"),
+        false => error.context(
+            "the apply may have been written; apply the same files again to see whether it was, and to complete it",
+        ),
     };
     let answer = answer.map_err(in_doubt)?;
     serde_json::from_slice(&answer).context("the daemon's plan has an unexpected form")

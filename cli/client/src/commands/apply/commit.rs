@@ -150,8 +150,8 @@ fn failure(error: &anyhow::Error, otherwise: Cause) -> Failure {
     }
     match error.downcast_ref::<ApiError>().map(|error| error.status) {
         Some(StatusCode::FORBIDDEN) => {
-            let advice =
-                "a repository has the rights of such a token, and only `skep stack follow --admin` allows this";
+            let advice = "a followed repository has the rights of a token that is limited to stacks, and only `skep \
+             stack follow --admin` allows this";
             Failure::new(Cause::Refused, format!("{text}\n{advice}"))
         }
         Some(StatusCode::CONFLICT) => Failure::new(Cause::Interrupted, text),

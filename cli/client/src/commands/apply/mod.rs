@@ -431,7 +431,7 @@ fn may_allow(Answer { allowances, refusals, .. }: &Answer) -> anyhow::Result<boo
     }
     let lines = Vec::from_iter(refusals.iter().map(|refusal| skep_proto::text::printable(&refusal.message)));
     super::confirm(&format!(
-        "{}\nskep can run that now. It then holds for all services on that node.",
+        "{}\nskep can run that command now. The allowance then holds for all services on that node.",
         lines.join("\n")
     ))
 }

@@ -42,7 +42,7 @@ struct Sources {
 pub async fn run(command: &ApplyCommand, client: &Client) -> anyhow::Result<()> {
     let files = command.inputs.paths()?;
     ensure!(!files.contains(&PathBuf::from("-")), "--watch needs files: standard input is read only once");
-    ensure!(command.files.is_empty(), "--send-files and --keep-data decide one apply: run that without --watch");
+    ensure!(command.files.is_empty(), "--send-files and --keep-data apply to a single run: use them without --watch");
     let mut interrupt = Interrupt::new()?;
     let stopped = || "stopped watching; the services continue to run".to_owned();
     let mut sources = Sources { files, ..Sources::default() };

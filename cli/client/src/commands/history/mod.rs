@@ -80,7 +80,7 @@ impl Subject {
             Self::Stack(name) => format!("no such stack: {name}"),
             Self::Service(name) | Self::Task(name) => format!("no such task or service: {name}"),
         };
-        anyhow::anyhow!("{what}; the nodes keep nothing that matches of an earlier one either")
+        anyhow::anyhow!("{what}; the nodes also keep no matching history of an earlier one of that name")
     }
 }
 

@@ -104,7 +104,7 @@ async fn connect(endpoint: Endpoint) -> anyhow::Result<Client> {
     let version: Value = docker
         .get("/version")
         .await
-        .with_context(|| format!("Docker must run: its API on {endpoint} says what there is"))?;
+        .with_context(|| format!("Docker must run: skep asks its API on {endpoint} what to import"))?;
     let number = |text: &str| text.split_once('.').and_then(|(_, minor)| minor.parse::<u32>().ok()).unwrap_or(0);
     let theirs = version["ApiVersion"].as_str().unwrap_or_default();
     let version = if number(theirs) < number(API_VERSION) { format!("v{theirs}") } else { API_VERSION.to_owned() };

@@ -34,7 +34,10 @@ pub async fn plan(docker: &Client, client: &Client, containers: &[Item]) -> anyh
         let (about, work) = if network["Scope"] == "local" {
             (text(&network["Driver"]), Work::Network(Network(network)))
         } else {
-            ("it is the cluster's: make it again on skep's (skep network create)".to_owned(), Work::Left)
+            (
+                "it is a network of the Swarm: create it again in skep's cluster (skep network create)".to_owned(),
+                Work::Left,
+            )
         };
         items.push(Item { kind: "network", name, about, work });
     }

@@ -211,8 +211,9 @@ pub async fn run(command: NodeCommand, client: &Client) -> anyhow::Result<()> {
                 }
             }
             advise(
-                "a node has the secrets of its tasks, and keys of routes and backups. If others may have it, \
-                replace them (SECURITY.md). Nodes whose daemon is down accept its traffic until they are back.",
+                "a node has the secrets of its tasks, and keys of routes and backups. If others may have access to \
+                 the node, replace these secrets and keys (SECURITY.md). Nodes whose daemon is down accept its \
+                 traffic until they are back.",
             );
         }
     }

@@ -38,7 +38,10 @@ pub async fn run(client: &Client, node: &str, force: bool) -> anyhow::Result<()>
     left.retain(|copy| copy.node == found.description.hostname && copy.state == CopyState::Current);
     if !left.is_empty() {
         let names = listed(&Vec::from_iter(left.into_iter().map(|copy| copy.name)), "and");
-        bail!("{name} is drained, and stays in the cluster while it has {}: move or remove that", printable(&names));
+        bail!(
+            "{name} is drained, and stays in the cluster while it has {}: move or remove each of these volumes",
+            printable(&names)
+        );
     }
     let SnapshotList { snapshots, warnings } = client.get("/skep/snapshots").await?;
     warnings.iter().for_each(|warning| eprintln!("{}", printable(warning)));

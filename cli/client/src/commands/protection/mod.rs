@@ -80,9 +80,8 @@ async fn wait<T: DeserializeOwned>(
             }
             Err(error) if is_not_found(&error) || is_forbidden(&error) => return Err(error),
             Err(error) if answered.elapsed() > PATIENCE => {
-                return Err(error.context(format!(
-                    "the leader continues, and `skep stack protection {stack}` shows how far it is"
-                )));
+                return Err(error
+                    .context(format!("the leader continues, and `skep stack protection {stack}` shows the progress")));
             }
             Err(_) => {}
         }

@@ -177,8 +177,9 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
         let replaced = if is_whole { format!("The services and the data of {into}") } else { flags.path.join(", ") };
         let mut warning = format!("{replaced} will be replaced by {what}. The present data will be kept on its node.");
         if is_whole && rows.iter().any(|row| row.name == OBJECTS) {
-            warning +=
-                &format!(" The present objects of kubectl will not, unless you run `skep stack backup {into}` first.");
+            warning += &format!(
+                " The present objects of kubectl will not be kept, unless you run `skep stack backup {into}` first."
+            );
         }
         ensure!(confirm(&printable(&warning))?, "nothing was restored; --yes skips the question");
     } else {
@@ -193,7 +194,7 @@ pub async fn restore(flags: RestoreFlags, client: &Client) -> anyhow::Result<()>
         until_serving(client, into).await?;
         until_pods_run(client, into).await?;
         if exposure.protection().is_some() {
-            eprintln!("Its protection continues: `skep stack protection {into}` shows how far it is.");
+            eprintln!("Its protection continues: `skep stack protection {into}` shows the progress.");
         }
     }
     println!("{into}");

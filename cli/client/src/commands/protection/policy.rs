@@ -138,7 +138,7 @@ pub async fn protect(flags: ProtectFlags, client: &Client) -> anyhow::Result<()>
             .filter(|one| one.has_one_copy() && !one.is_declined && !one.is_image)
             .map(|one| &*one.name),
     );
-    ensure!(lone.is_empty(), "the policy is stored, but this still has one copy: {}", printable(&lone.join(", ")));
+    ensure!(lone.is_empty(), "the policy is stored, but this data still has one copy: {}", printable(&lone.join(", ")));
     ensure!(exposure.points.history.failure.is_none(), "the policy is stored, but the backup has failed");
     Ok(())
 }

@@ -34,7 +34,7 @@ pub fn of_interface(facts: &Facts, interface: &str) -> anyhow::Result<IpAddr> {
         ([only], _) | ([], [only]) => Ok(*only),
         ([], []) => {
             let known = Vec::from_iter(all.iter().map(|(name, address)| format!("{address} on {name}")));
-            bail!("it has no address on {interface}, but {}", known.join(", "))
+            bail!("it has no address on {interface}, only {}", known.join(", "))
         }
         _ => bail!("it has several addresses on {interface}: reach it by ssh at one of them, without --interface"),
     }
@@ -85,7 +85,7 @@ pub async fn check_managers(server: &Server, members: &[Node]) -> anyhow::Result
         }
     }
     let tried = Vec::from_iter(managers.iter().map(SocketAddr::to_string)).join(", ");
-    ensure!(managers.is_empty(), "it reaches no manager at {tried}: see to the provider's firewall and network");
+    ensure!(managers.is_empty(), "it reaches no manager at {tried}: check the provider's firewall and network");
     Ok(())
 }
 

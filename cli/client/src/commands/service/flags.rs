@@ -242,7 +242,7 @@ impl CreateFlags {
                 mode.replicated_job = Some(ReplicatedJob { max_concurrent: Some(1), total_completions: Some(1) });
             }
             "global-job" => mode.global_job = Some(Empty {}),
-            other => bail!("the mode is replicated, global, replicated-job or global-job, not {other:?}"),
+            other => bail!("the mode must be replicated, global, replicated-job or global-job, not {other:?}"),
         }
         let mut container = ContainerSpec {
             image: self.image.clone(),

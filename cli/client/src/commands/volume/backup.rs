@@ -198,7 +198,10 @@ fn choose<'a>(backups: &'a [Backup], id: Option<&str>, at: Option<&str>) -> anyh
             && at.is_none_or(|at| backup.at.0 / 1000 <= at.0 / 1000)
     });
     let chosen = fitting.next();
-    ensure!(id.is_none() || fitting.next().is_none(), "several backups have such an id: give more of it");
+    ensure!(
+        id.is_none() || fitting.next().is_none(),
+        "several backups have such an id: give more characters of the id"
+    );
     Ok(chosen)
 }
 

@@ -47,7 +47,10 @@ pub fn review(review: &mut Review, before: Option<&ServiceSpec>, after: Option<&
         !route.has_guard() && closed(&address, state).is_some() && !old.iter().any(|known| known.address() == address)
     };
     review.warnings.extend(added().filter(is_opened).map(|route| {
-        format!("service {name}: the route {} has no guard, and that of a removed service had one", route.address())
+        format!(
+            "service {name}: the route {} has no guard, although it had one under a service that was removed",
+            route.address()
+        )
     }));
     let is_closed = |route: &&Route| closed(&route.address(), state).is_some() && state.route_owners(route).is_empty();
     review.notes.extend(old.iter().filter(|route| route.has_guard() && !new.contains(route)).filter(is_closed).map(

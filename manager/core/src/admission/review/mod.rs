@@ -65,7 +65,7 @@ fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec
             && seen.insert(port)
         {
             let text = own.describe(&node.description.hostname);
-            review.warnings.push(format!("service {name}: {text}, and keeps its clients until it stops"));
+            review.warnings.push(format!("service {name}: {text}, and that program keeps its clients until it stops"));
         }
     }
     // Managers know only the addresses that nodes use for the cluster.
@@ -86,7 +86,7 @@ fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
     let all = [
         (
             sleeps && spec.ports().next().is_some(),
-            "only its routes wake it from zero tasks or keep it awake, not its published ports",
+            "only its routes wake it from zero tasks or keep it awake; connections to its published ports do not",
         ),
         (
             sleeps && spec.routes().iter().any(|route| route.weight.is_some()),
@@ -94,7 +94,8 @@ fn surprises(spec: &ServiceSpec) -> Vec<&'static str> {
         ),
         (
             labels.get(VOLUME_POLICY_LABEL).is_some_and(|policy| policy == volume::MOVE),
-            "the volume policy move starts a task elsewhere without its data: write empty, or follow to move the data",
+            "the volume policy `move` starts a task elsewhere without its data: write `empty` if you mean that, or \
+             `follow` to move the data",
         ),
         // The docker CLI leaves out the architecture arm.
         (
@@ -127,7 +128,7 @@ fn open_database(service: &str, port: &PortConfig) -> Option<String> {
     let nodes = if port.mode == PublishMode::Ingress { "every node" } else { "its nodes" };
     Some(format!(
         "service {service}: {database}'s port {target} is open to the world on {nodes}, even where a firewall such as \
-         ufw denies by default. Other services need no published port; for the nodes alone, write \
+         ufw denies by default. Other services need no published port; to open it to the nodes alone, write \
          \"127.0.0.1:{}:{target}\" in a file for `skep apply`",
         port.published.unwrap_or(target)
     ))

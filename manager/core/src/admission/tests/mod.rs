@@ -89,7 +89,7 @@ fn a_surprising_setting_gets_one_warning() {
     let mut arm = spec("web", "");
     arm.task.placement.platforms.push(Platform { os: "linux".into(), architecture: String::new() });
     for (web, part) in [
-        (sleeping("8080:80"), "not its published ports"),
+        (sleeping("8080:80"), "its published ports do not"),
         (sleeping("skep.route.group=a skep.route.weight=5"), "a route with a weight"),
         (spec("web", &format!("{VOLUME_POLICY_LABEL}=move")), "without its data"),
         (arm, "32-bit ARM"),

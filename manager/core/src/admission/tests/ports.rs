@@ -39,7 +39,7 @@ fn a_port_with_an_owner_is_refused() {
         ("9000:1", Err("as a host-published port")),
         ("9001:1", Err("as an ingress port")),
         ("30080:1", Err("as a node port")),
-        ("53:53", Ok("at 127.0.0.53, and keeps its clients")),
+        ("53:53", Ok("at 127.0.0.53, and that program keeps its clients")),
         ("8081:1", Ok("dockerd listens")),
         ("22:22/udp 22:22/host 2222:22 2377:1 51820:1 9000:1/host 127.0.0.2:9001:1 30080:1/udp", Ok("")),
     ] {

@@ -104,7 +104,7 @@ fn a_fixed_address_is_that_of_each_task_of_its_service_and_of_nothing_else() {
     assert_eq!(addresses(dns), ["10.0.0.5/24"]);
     assert!(!addresses(web).contains(&"10.0.0.5/24".to_owned()));
     for (address, why) in
-        [("10.0.0.5", "dns has it"), ("10.0.0.1", "needs it"), ("10.0.0.6", "in use"), ("10.1.0.2", "no subnet")]
+        [("10.0.0.5", "dns has it"), ("10.0.0.1", "gateway"), ("10.0.0.6", "in use"), ("10.1.0.2", "no subnet")]
     {
         let mut spec = spec("db", "");
         spec.task.networks = on(Some(address));

@@ -107,7 +107,8 @@ pub(super) fn change(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
         difference.new.adopt(&before, &spec.canonical());
         if spec.task.restarts_in_place && !seen.spec.task.restarts_in_place {
             plan.notes.push(format!(
-                "service {name} gets Compose's life cycle: a stop lasts, and a failed health check does not restart it"
+                "service {name} gets Compose's life cycle: a stopped container stays stopped, and a failed health \
+                 check does not restart it"
             ));
         }
     }
@@ -124,7 +125,8 @@ pub(super) fn note_missing_restarts(plan: &mut Plan, wanted: &Wanted, observed: 
     let names = Vec::from_iter(ended.map(|(name, _)| name.clone()));
     if !names.is_empty() {
         plan.notes.push(format!(
-            "without a `restart` key, a crash ends {} until the next apply; `restart: unless-stopped` keeps a service running",
+            "without a `restart` key, a crash leaves {} stopped until the next apply; `restart: unless-stopped` keeps \
+             a service running",
             listed(&names, "and")
         ));
     }

@@ -34,7 +34,8 @@ pub(super) fn change(
     let mut refuse = |message| plan.refusals.push(Refusal { about: name.clone(), message });
     if discriminant(&seen.spec.mode) != discriminant(&wanted.mode) {
         return refuse(format!(
-            "the service {name} has another mode in the cluster, and the mode cannot change: `skep service rm {name}` first"
+            "the service {name} has another mode in the cluster, and the mode cannot change: run `skep service rm \
+             {name}` first"
         ));
     }
     let merge = Merge::of(wanted, &seen.spec, observed, how);

@@ -129,7 +129,8 @@ fn files(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
             Some(_) if file.is_named => {
                 let word = file.kind.word();
                 let message = format!(
-                    "the {word} {} has different content in the cluster, where content cannot change: give it another name, or remove name:",
+                    "the {word} {} has different content in the cluster, where content cannot change: give it another \
+                     name, or remove its `name:` key",
                     file.name
                 );
                 plan.refusals.push(Refusal { about: file.name.clone(), message });

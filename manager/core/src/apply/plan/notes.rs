@@ -38,7 +38,7 @@ fn displaced(service: &str, spec: &ServiceSpec, volume: &VolumeSeen, nodes: &[Ar
     }
     let targets = self::nodes(spec, nodes);
     let what = match spec.annotations.labels.get(VOLUME_POLICY_LABEL).map_or(FOLLOW, String::as_str) {
-        FOLLOW if targets.is_empty() => "cannot move, because no other node does".to_owned(),
+        FOLLOW if targets.is_empty() => "cannot move, because no other node satisfies them".to_owned(),
         FOLLOW => format!("will move to {}", listed(&targets, "or")),
         STAY => format!("stays there, because of {VOLUME_POLICY_LABEL}={STAY}"),
         _ => return None,

@@ -24,7 +24,9 @@ pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
             |(service, part): &(String, Part)| specs(service).is_some_and(|(old, new)| differs(part, old, new));
         let how = match known {
             Some(known) if known.set.contains(name) => "had a value at the last apply, and has none now",
-            None if uses.iter().any(has_changed) => "has no value, and the stack runs with another than its default",
+            None if uses.iter().any(has_changed) => {
+                "has no value, but the stack runs with a value other than its default"
+            }
             Some(_) | None => continue,
         };
         lost.insert(name.as_str(), (uses.first().map_or("", |(service, _)| service), how));
@@ -43,7 +45,7 @@ pub fn losses(wanted: &Wanted, observed: &Observed) -> Vec<Loss> {
     }
     let loss = |(name, (service, how)): (&str, (&str, &str))| Loss {
         name: name.to_owned(),
-        text: format!("the variable {name} {how}: set it, as with .env or --env-file"),
+        text: format!("the variable {name} {how}: set it, for example in .env or with --env-file"),
         about: service.to_owned(),
     };
     lost.into_iter().map(loss).collect()

@@ -141,9 +141,12 @@ impl<'a> Project<'a> {
                     self.check_place(node, container);
                 }
                 (Some(key), ..) if !force && inactive.contains(&format!("{}_{key}", self.stack)) && self.members.iter().any(|member| member.present.is_none()) => self.refuse(0, format!(
-                    "{who} is Compose's and is not selected, so the selected services could not reach it: apply all services; --force moves only these"
+                    "{who} is Compose's and is not selected, so the selected services could not reach it: apply all \
+                     services; --force moves only the selected ones"
                 )),
-                (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot reach the stack's services by their names; --prune stops what the files lack")),
+                (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot \
+                 reach the stack's services by their names; --prune stops the containers whose services are not in \
+                 the files")),
                 (None, Some(source), Some(member)) if !force => self.refuse(member, format!(
                     "{who} runs the same image on {source}: stop it, or give its project's name with --stack; --force runs both"
                 )),
@@ -163,7 +166,13 @@ impl<'a> Project<'a> {
             };
             if let Some(member) = self.members.iter().position(leaves) {
                 let (name, node) = (&container.name, self.node_names([&node]));
-                self.refuse(member, format!("{source} cannot leave {node} while the container {name} has it: let its services run there first"));
+                self.refuse(
+                    member,
+                    format!(
+                        "{source} cannot leave {node} while the container {name} has it: apply \
+                 with its services on that node first, and move them afterwards"
+                    ),
+                );
             }
         }
     }

@@ -118,8 +118,8 @@ impl Project<'_> {
                 let mut unused = self.copies.keys().filter(|other| !self.recorded_volumes.contains(*other));
                 unused.any(|other| other.ends_with(&end) && !other.starts_with(&own)).then(|| {
                     format!(
-                        "{name} starts empty, and a node has a volume {name} of another project; if that is this \
-                         project, give its name with --stack"
+                        "{name} starts empty, and a node has a volume {name} of another project; if that volume \
+                         belongs to this project, give the project's earlier name with --stack"
                     )
                 })
             }

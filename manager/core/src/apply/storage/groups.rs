@@ -57,7 +57,7 @@ impl Project<'_> {
                 self.refuse(
                     first,
                     format!(
-                        "no node has all {} that {names} must have together: bring them to one",
+                        "no node has all {} that {names} must have together: put them all on one node",
                         self.needs(&group)
                     ),
                 );
@@ -258,7 +258,7 @@ impl Project<'_> {
         } else {
             format!("; volumes move there from {}", self.node_names(others))
         };
-        let stays = if group.is_fixed() { ", also when it is drained" } else { "" };
+        let stays = if group.is_fixed() { ", even when that node is drained" } else { "" };
         Some(format!("{names} {runs} on {place}{stays}, with {}{moves}", group.storage()))
     }
 }

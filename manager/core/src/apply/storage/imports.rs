@@ -43,8 +43,8 @@ impl Project<'_> {
             }
             Some(known @ Storage { name, .. }) if self.is_filled_or_in_use(known) => {
                 return Err(format!(
-                    "the stack has {name} already: to replace that, run `skep stack rm {stack}` and `skep stack storage rm \
-                     {stack} {name}` first"
+                    "the stack has {name} already: to replace its data, run `skep stack rm {stack}` and `skep stack \
+                     storage rm {stack} {name}` first"
                 ));
             }
             Some(_) | None => {}

@@ -94,7 +94,9 @@ fn inherit(wanted: &Wanted, state: &dyn ClusterState) -> Resolved {
             result.warnings.extend(empty_start::after_rollback(&present.spec, spec));
         } else if !unsent.is_empty() {
             let paths = listed(&unsent, "and");
-            result.notes.push(format!("service {name} keeps what it has of {paths}: only `skep apply` sends files"));
+            result
+                .notes
+                .push(format!("service {name} keeps its present files of {paths}: only `skep apply` sends files"));
         }
     }
     result

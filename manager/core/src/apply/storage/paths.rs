@@ -135,7 +135,9 @@ impl Project<'_> {
         let is_known = |spec: &ServiceSpec| spec.storage.is_some() || is_spread(spec);
         if self.is_news(&one.users, is_known) {
             let names = self.service_names(&one.users);
-            self.result.notes.push(format!("each node has its own {root}, because it is used on several by {names}"));
+            self.result
+                .notes
+                .push(format!("each node has its own {root}, because it is used on several nodes by {names}"));
         }
         let mut ties = Vec::new();
         for user in users {

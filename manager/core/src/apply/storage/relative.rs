@@ -65,7 +65,8 @@ impl Project<'_> {
                 let place = self.new_tree(path, &uses, &trees);
                 if matches!(place, Some(Place::Volume { .. })) && below(".", path).is_none() {
                     self.result.notes.push(format!(
-                        "{path} becomes storage of this stack alone; stacks share an absolute path or an external volume"
+                        "{path} becomes storage of this stack alone; to share data between stacks, use an absolute \
+                         path or an external volume"
                     ));
                 }
                 trees.extend(place.map(|place| (path.clone(), place)));
@@ -193,7 +194,13 @@ impl Project<'_> {
                 Some((_, Place::Volume { .. })) => continue,
                 None if checkout.import_sources.contains_key(path) => continue,
                 None => {
-                    self.refuse(user, format!("--import {path}: it is no folder of a node yet: name one, as in --import {path}=NODE:/FOLDER"));
+                    self.refuse(
+                        user,
+                        format!(
+                            "--import {path}: this path is no folder of a node yet: name the folder \
+                     to import, as in --import {path}=NODE:/FOLDER"
+                        ),
+                    );
                     continue;
                 }
             };
@@ -203,7 +210,10 @@ impl Project<'_> {
             } else if self.copies.contains_key(&name) {
                 self.refuse(user, format!("--import {path}: the volume {name} exists already: remove it first"));
             }
-            self.result.notes.push(format!("{root}: the volume {name} takes over a copy of {source}, which stays; a later `--send-files {root}` sends it your changes"));
+            self.result.notes.push(format!(
+                "{root}: the volume {name} takes over a copy of {source}, and the original \
+             stays; a later `--send-files {root}` sends your changes to the volume"
+            ));
             trees.insert(root, Place::Volume { name, import: source });
         }
     }

@@ -39,8 +39,8 @@ pub fn add_to(
     for (name, node, missing) in &lacking {
         let all = words(lacking.iter().filter(|other| other.1 == *node).flat_map(|other| &other.2));
         let message = format!(
-            "the service {name} needs a node that allows {}, which can give it control of that node: \
-             `skep node policy {node} --allow {all}`",
+            "the service {name} needs a node that allows {}, which can give it control of that node: to allow that, \
+             run `skep node policy {node} --allow {all}`",
             words(missing.iter())
         );
         plan.allowances

@@ -44,13 +44,14 @@ pub enum MoveError {
     #[error("the cluster has no other node")]
     NoOtherNode,
     #[error(
-        "each node that could take it has another member, so it waits for its own node; `skep volume move {0} NODE` moves it anyway"
+        "each node that could take the volume already runs another member, so its pod waits for the volume's own \
+         node; `skep volume move {0} NODE` moves it anyway"
     )]
     BesideSibling(String),
     /// With the scheduler's explanation.
     #[error("{0}")]
     Unfit(String),
-    #[error("the volume {0} is moving to another node: end that with `skep volume move {0} --cancel`")]
+    #[error("the volume {0} is moving to another node: cancel that move with `skep volume move {0} --cancel`")]
     Moving(String),
     #[error("the volume {0} is being restored or fails over: wait for that")]
     Recovering(String),

@@ -232,8 +232,8 @@ fn check_copy(
         if is_same_data { was_offered || recovery.is_node_off } else { recovery.accepts_loss && recovery.is_node_off };
     if !is_safe {
         return Err(format!(
-            "its copy is {} s old, and from before the volume's last move, restore or change; `skep volume \
-             failover {name} --accept-loss --node-is-off` takes it",
+            "its copy is {} s old, and from before the volume's last move, restore or change; `skep volume failover \
+             {name} --accept-loss --node-is-off` fails over to that copy anyway",
             age.as_secs()
         ));
     }
@@ -242,7 +242,7 @@ fn check_copy(
     }
     let owner = round.state.nodes().get(first.owner);
     let has_data = |volume: &&String| owner.is_none_or(|owner| !owner.description.is_volume_empty(volume));
-    let take = format!("`skep volume failover {name} --accept-loss` takes it");
+    let take = format!("`skep volume failover {name} --accept-loss` fails over to that copy anyway");
     if let Some(volume) = missing.iter().find(has_data) {
         return Err(format!("its copy is from before the volume {volume} was added, which would start empty; {take}"));
     }

@@ -92,8 +92,8 @@ pub enum ProtectionError {
     #[error("the volume {0} has no automatic failover to acknowledge")]
     NoFailover(String),
     #[error(
-        "the cluster was restored from a backup, and writes to no target in case it is a drill: if it has replaced the \
-         old cluster, run `skep backup-target resume`"
+        "the cluster was restored from a backup, and writes to no target, because the restore may be only a test: if \
+         it has replaced the old cluster, run `skep backup-target resume`"
     )]
     Restored,
 }

@@ -45,7 +45,8 @@ pub(super) fn record_for(
     let origin = request.origin.clone().unwrap_or_default();
     let is_latest = origin.name.is_empty() && !origin.target.is_empty();
     if !(is_name(name) && name.len() > 1 && is_name(&origin.volume) && (is_latest || is_name(&origin.name))) {
-        let text = "names of volumes and snapshots have letters, digits and _.- only, and a volume's at least two";
+        let text = "names of volumes and snapshots may have letters, digits and _.- only, and a volume's name needs \
+         at least two characters";
         return Err(ProtectionError::Invalid(text.into()));
     }
     repository(state, &origin)?;

@@ -17,7 +17,7 @@ pub fn check_successor(state: &State, name: &str, retired: &str) -> Result<(), P
     if let Ok(known) = find(state, retired) {
         return Err(ProtectionError::Invalid(format!(
             "the target {retired} exists, at {}: give --retire-as another name, or, if an interrupted command has \
-             left the new place under this one, run `skep backup-target rm {retired}` first",
+             left the new location under the name {retired}, run `skep backup-target rm {retired}` first",
             known.summary().url
         )));
     }
@@ -30,7 +30,7 @@ pub fn check_apart(state: &State, new: &BackupTarget) -> Result<(), ProtectionEr
     let mut all = state.cluster().into_iter().flat_map(|cluster| &cluster.backup_targets);
     match all.find(|known| is_same_place(&known.place, &new.place) || known.password == new.password) {
         Some(known) => Err(ProtectionError::Invalid(format!(
-            "{} has that place or password: a new password needs another prefix or folder",
+            "the target {} already has that place or password: a new password needs another prefix or folder",
             known.name
         ))),
         None => Ok(()),

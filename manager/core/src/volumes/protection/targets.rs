@@ -86,7 +86,7 @@ pub fn describe(
     check_managers(state)?;
     let invalid = |text: &str| ProtectionError::Invalid(text.to_owned());
     if !is_name(&new.name) {
-        return Err(invalid("the name of a target has letters, digits and _.- only"));
+        return Err(invalid("the name of a target may have letters, digits and _.- only"));
     }
     let place = match node.zip(split_node_url(&new.url)) {
         Some((node, (_, path))) => {
@@ -104,7 +104,9 @@ pub fn describe(
         None => {
             let mut bucket = Bucket::parse(&new.url, &new.endpoint, &new.region).map_err(ProtectionError::Invalid)?;
             if keys.len() > 16 << 10 || new.certificates.len() > MAX_CERTIFICATE_BYTES || new.endpoint.len() > 1024 {
-                return Err(invalid("the keys may have 16 KiB, the certificates 32 KiB, and the endpoint 1 KiB"));
+                return Err(invalid(
+                    "the keys may have at most 16 KiB, the certificates 32 KiB, and the endpoint 1 KiB",
+                ));
             }
             bucket.set_keys(keys).map_err(|why| invalid(&format!("{why}: give them with --keys-file or --secret")))?;
             Place::Bucket(Bucket { certificates: new.certificates.clone(), ..bucket })

@@ -178,7 +178,7 @@ impl Facts<'_> {
             let is_readable = !tasks.is_empty() && !is_template;
             ensure!(
                 is_readable || named(&self.secrets, name).is_some(),
-                "only a running task shows the secret {name}, and no template: create it here"
+                "the secret {name} can be read only from a running task, and only if it is no template: create it here"
             );
         }
         let binds = list(&spec, "/TaskTemplate/ContainerSpec/Mounts").iter().filter(|mount| mount["Type"] == "bind");
