@@ -210,15 +210,15 @@ fn explained(error: &GitError) -> String {
         ("Permission denied", "the server refuses the stack's key: add it to the repository's deploy keys"),
         (
             "REMOTE HOST IDENTIFICATION",
-            "the server's key is not the known one: if it has changed, follow with --known-hosts",
+            "the server's key is not the known one: if it has changed, run `skep stack follow` with --known-hosts",
         ),
         (
             "Host key verification failed",
-            "the server's key is not the known one: if it has changed, follow with --known-hosts",
+            "the server's key is not the known one: if it has changed, run `skep stack follow` with --known-hosts",
         ),
         (
             "could not read Username",
-            "the server refuses the login, or has no such repository: follow with --password-stdin",
+            "the server refuses the login, or has no such repository: run `skep stack follow` with --password-stdin",
         ),
         ("Authentication failed", "the server refuses the login: check the user and the password"),
     ];

@@ -117,7 +117,7 @@ pub async fn run(state: &[u8], target: Target) -> anyhow::Result<String> {
 
 fn order_of_starts(former_managers: usize) -> String {
     let managers = if former_managers > 1 {
-        "\nStart no two of them before that: they would continue as the old cluster."
+        "\nUntil then, do not start two of them: they would continue as the old cluster."
     } else {
         ""
     };
@@ -130,6 +130,6 @@ mod tests {
 
     #[test]
     fn two_former_managers_must_not_start_together() {
-        assert_eq!([1, 2].map(|former| order_of_starts(former).contains("Start no two")), [false, true]);
+        assert_eq!([1, 2].map(|former| order_of_starts(former).contains("not start two")), [false, true]);
     }
 }

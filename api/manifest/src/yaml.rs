@@ -370,7 +370,10 @@ fn merge(value: &Rc<Node>, into: &mut Vec<Entry>) -> Result<(), Failure> {
 }
 
 fn unknown_tag(word: &str) -> String {
-    format!("the tag {word} is not supported: remove it; !reset and !override are, and YAML's own, like !!str")
+    format!(
+        "the tag {word} is not supported: remove it; the supported tags are !reset, !override and YAML's own, like \
+         !!str"
+    )
 }
 
 /// The parser's message, with a hint where it lacks one.

@@ -54,7 +54,7 @@ pub(super) fn read(settings: &Settings, bridge_subnet: Option<IpNet>, problems: 
     let runtimes = runtimes(settings, problems);
     let host_cgroups = settings.default_cgroupns_mode.as_deref().map(|mode| {
         if !["host", "private"].contains(&mode) {
-            problems.0.push(format!("--default-cgroupns-mode {mode}: it is host or private"));
+            problems.0.push(format!("--default-cgroupns-mode {mode}: it must be host or private"));
         }
         mode == "host"
     });

@@ -58,12 +58,12 @@ fn grow(config: &Config, paths: &Paths, size: u64) -> anyhow::Result<()> {
 fn check(paths: &Paths, size: u64) -> anyhow::Result<()> {
     ensure!(
         !paths.volumes.is_symlink() && !is_mount_point(&paths.volumes)?,
-        "{} is a link or a mount point: give that disk XFS instead",
+        "{} is a link or a mount point: format that disk with XFS instead",
         paths.volumes.display()
     );
     let used = skep_engine::disk::used(&paths.volumes);
     let least = MIN_SIZE.max(used.saturating_add(used / 4));
-    ensure!(size >= least, "the volumes hold {}: give them more than {}", bytes(used), bytes(least));
+    ensure!(size >= least, "the volumes hold {}: choose a size of more than {}", bytes(used), bytes(least));
     check_leases(paths)?;
     image::check(&paths.root, size)
 }

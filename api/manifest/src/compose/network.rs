@@ -201,7 +201,9 @@ fn driver_options(node: &Node, problems: &mut Problems) -> BTreeMap<String, Stri
             (None, _) | (Some("enable_icc" | "enable_ip_masquerade"), "true") => continue,
             (Some("host_binding_ipv4"), "0.0.0.0") => continue,
             (Some("enable_icc"), _) => "the services of a network reach each other: give them separate networks",
-            (Some("host_binding_ipv4"), _) => "ports without an address are open on all: write it before each port",
+            (Some("host_binding_ipv4"), _) => {
+                "ports without an address are open on all addresses: write the address before each port"
+            }
             (Some(_), _) => "a network of the cluster has no bridge on the host",
         };
         problems.warn(node.location, format!("{key} has no effect: {text}"));

@@ -118,7 +118,8 @@ impl<'a> Reader<'a> {
             "command" => {
                 container.args = command(value, "command", problems);
                 if container.args.is_empty() && !value.is_null() {
-                    let text = "command: an empty one is the image's own, as with Docker; entrypoint replaces both";
+                    let text = "command: an empty command runs the image's own, as with Docker; entrypoint replaces \
+                     both the image's entrypoint and its command";
                     problems.warn(field.location, text);
                 }
             }
@@ -307,7 +308,8 @@ impl<'a> Reader<'a> {
                 self.attachments = Some(Vec::new());
             }
             other => {
-                let advice = "host, none, bridge and, with `skep apply`, service:NAME are; otherwise declare a network under networks";
+                let advice = "use host, none, bridge or, with `skep apply`, service:NAME; otherwise declare a network \
+                 under networks";
                 problems.add(node.location, format!("the network mode {other:?} is not supported by skep: {advice}"));
             }
         }

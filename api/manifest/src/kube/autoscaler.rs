@@ -87,7 +87,7 @@ fn read_behavior(node: &Node, problems: &mut Problems) -> Option<(&'static str, 
         let is_delayed =
             name == "scaleUp" && !["", "0"].contains(&&*word(rules, "stabilizationWindowSeconds", problems));
         if is_delayed || rules.get("policies").is_some() || rules.get("tolerance").is_some() {
-            problems.warn(rules.location, "of behavior, only scaleDown.stabilizationWindowSeconds has an effect");
+            problems.warn(rules.location, "under behavior, only scaleDown.stabilizationWindowSeconds has an effect");
         }
     }
     Some(("window", format!("{}s", node.get("scaleDown")?.get("stabilizationWindowSeconds")?.as_text()?)))

@@ -169,7 +169,7 @@ fn read_spec(spec: &Node, claim: &mut Claim, problems: &mut Problems) {
             "accessModes" => {
                 let modes = texts(value, "accessModes", problems);
                 if modes.iter().any(|mode| mode == "ReadWriteMany" || mode == "ReadOnlyMany") {
-                    let text = "volumes are of one node: all tasks that use this one run there";
+                    let text = "a volume is on one node: all tasks that use this one run there";
                     problems.warn(value.location, text);
                 }
                 let known = ["ReadWriteOnce", "ReadWriteMany", "ReadOnlyMany", "ReadWriteOncePod"];

@@ -24,7 +24,10 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
     what: "metadata",
     known: &["name", "namespace", "labels", "annotations"],
     refused: &[("generateName", "give the object a name: a second apply must find it again")],
-    ignored: &[("finalizers", "skep has no finalizers"), ("ownerReferences", "objects of a stack go with the stack")],
+    ignored: &[
+        ("finalizers", "skep has no finalizers"),
+        ("ownerReferences", "objects of a stack are removed with the stack"),
+    ],
 };
 
 /// Keys that the API server writes.

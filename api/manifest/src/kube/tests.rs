@@ -28,7 +28,7 @@ fn unsupported_settings_are_refused_with_advice() {
         ),
         (container("        volumeMounts: [{name: no, mountPath: /x}]\n"), "add it under volumes"),
         (container("        resources: {limits: {nvidia.com/gpu: half}}\n"), "a whole number"),
-        (container("        resources: {limits: {x.y/z: 1}, requests: {x.y/z: 2}}\n"), "they cannot"),
+        (container("        resources: {limits: {x.y/z: 1}, requests: {x.y/z: 2}}\n"), "must be equal"),
         (container("        resources: {limits: {hugepages-2Mi: 1}}\n"), "hugepages-2Mi is not supported"),
         (container("        resources: {limits: {memory: lots}}\n"), "a quantity like"),
         (container("      hostPID: true\n"), "upgrade all nodes first"),

@@ -47,7 +47,7 @@ pub fn tmpfs(node: &Node, problems: &mut Problems) -> Mount {
         };
         if understood.is_none() {
             let flags = TMPFS_FLAGS.join(", ");
-            let known = format!("size=BYTES, mode=OCTAL, uid=NUMBER, gid=NUMBER, ro, {flags} are");
+            let known = format!("size=BYTES, mode=OCTAL, uid=NUMBER, gid=NUMBER, ro, {flags} are supported");
             problems.add(node.location, format!("{option:?} is not an option of a tmpfs: {known}"));
         }
     }

@@ -77,7 +77,8 @@ pub fn options(node: &Node, container: &mut ContainerSpec, is_swarm: bool, probl
                 container.host_options.get_or_insert_default().system_paths_unconfined = true;
             }
             _ => {
-                let known = "no-new-privileges, seccomp:unconfined, label:disable and apparmor:unconfined are";
+                let known =
+                    "no-new-privileges, seccomp:unconfined, label:disable and apparmor:unconfined are supported";
                 let message = format!("the security option {option:?} is not supported by skep: {known}");
                 problems.add(item.location, message);
             }

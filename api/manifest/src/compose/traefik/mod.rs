@@ -94,8 +94,8 @@ pub fn suggest_routes(sources: &[yaml::Entry], services: &[StackService], proble
         // Compose reads `$` as a variable.
         let routes = routes.replace('$', "$$");
         let text = format!(
-            "skep's gateway does not read Traefik's labels; unless you run Traefik, replace them by this, \
-             which says the same{but}: x-route: {routes}"
+            "skep's gateway does not read Traefik's labels; unless you run Traefik, replace them by this route, which \
+             says the same{but}: x-route: {routes}"
         );
         if problems.spend(text.len(), service.location) {
             problems.warn(service.location, printable(&text));

@@ -169,7 +169,8 @@ fn node_term(node: &Node, placement: &mut Placement, problems: &mut Problems) {
                     constraints.push("node.role==worker".to_owned())
                 }
                 Some(_) => {
-                    let text = "a constraint compares a label with one value: give the nodes a label that says it";
+                    let text = "a constraint compares a label with one value: give the nodes a label that one \
+                     comparison can match";
                     problems.add(item.location, text);
                 }
                 None => {}

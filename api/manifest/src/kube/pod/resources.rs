@@ -49,7 +49,7 @@ pub fn read(node: &Node, is_docker: bool, problems: &mut Problems) -> (Amount, A
     // Extended resources cannot be shared: in Kubernetes they need a limit, which must equal the request.
     for (kind, amount) in std::mem::take(&mut limits.generic) {
         if requests.generic.insert(kind.clone(), amount).is_some_and(|requested| requested != amount) {
-            problems.add(node.location, format!("the request and the limit of {kind} differ: they cannot"));
+            problems.add(node.location, format!("the request and the limit of {kind} differ: they must be equal"));
         }
     }
     if is_docker {

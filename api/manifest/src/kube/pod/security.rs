@@ -117,7 +117,9 @@ pub fn container(
             "capabilities" => capabilities(value, container, problems),
             "seccompProfile" => privileges.seccomp_unconfined = seccomp(value, problems),
             "procMount" if value.as_text() == Some("Default") => {}
-            "procMount" => problems.add(value.location, "procMount is not supported by skep: only Default is"),
+            "procMount" => {
+                problems.add(value.location, "procMount is not supported by skep: only the value Default is accepted")
+            }
             _ if user.field(field, problems) => {}
             _ => UNREAD_CONTAINER_KEYS.report(field, problems),
         }

@@ -22,7 +22,7 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         ("managedBy", "remove it"),
     ],
     ignored: &[
-        ("ttlSecondsAfterFinished", "a Job stays until its stack goes or changes"),
+        ("ttlSecondsAfterFinished", "a Job stays until its stack is removed or changes"),
         ("podReplacementPolicy", "a task is replaced once it has failed"),
         ("manualSelector", "a Job has the pods that it creates, and adopts none"),
     ],
