@@ -148,7 +148,8 @@ impl Loss {
     /// What an apply answers until the user has accepted the loss by its name. Clients that know nothing of losses show
     /// it like any other refusal.
     pub fn refusal(&self) -> Refusal {
-        let message = format!("{}; to apply anyway, add `--accept-loss {}`", self.text, quote(&self.name));
+        // Clients of other releases compare this sentence with their own, to find the refusals that they can ask about.
+        let message = format!("{}; `--accept-loss {}` accepts that", self.text, quote(&self.name));
         Refusal { about: self.about.clone(), message }
     }
 
