@@ -43,6 +43,28 @@ impl GitScheme {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum GitAddressError {
+    #[error("write git@HOST:PATH")]
+    NoPath,
+    #[error("{port:?} is no port")]
+    Port { port: String },
+    #[error("the option {option:?} is not supported: use ref, branch, tag, subdir or commit")]
+    UnknownOption { option: String },
+    #[error("{host:?} is no host")]
+    Host { host: String },
+    #[error("its path is not valid")]
+    Path,
+    #[error("{reference:?} is no branch, tag or commit")]
+    Reference { reference: String },
+    #[error("the folder {folder:?} leads out of it")]
+    Folder { folder: String },
+    #[error("{commit:?} is no commit")]
+    Commit { commit: String },
+    #[error("only https, http, ssh and git are allowed")]
+    Scheme,
+}
+
 impl GitAddress {
     /// Whether an address means a repository. Web addresses do if their path ends in `.git`.
     pub fn is_git(address: &str) -> bool {
@@ -62,7 +84,7 @@ impl GitAddress {
     ///
     /// # Errors
     /// The sentence that says what is wrong. It does not repeat the address, which may have a password.
-    pub fn parse(address: &str) -> Result<Self, String> {
+    pub fn parse(address: &str) -> Result<Self, GitAddressError> {
         let (place, fragment) = address.split_once('#').unwrap_or((address, ""));
         let (place, query) = place.split_once('?').unwrap_or((place, ""));
         let (scheme, authority, path) = match GitScheme::ALL.iter().find(|(start, _)| place.starts_with(start)) {
@@ -73,7 +95,7 @@ impl GitAddress {
             }
             None if place.starts_with("github.com/") => (GitScheme::Https, "github.com", &place["github.com".len()..]),
             None => {
-                let (authority, path) = place.split_once(':').ok_or("write git@HOST:PATH")?;
+                let (authority, path) = place.split_once(':').ok_or(GitAddressError::NoPath)?;
                 (GitScheme::Ssh, authority, path)
             }
         };
@@ -82,7 +104,8 @@ impl GitAddress {
             Some((host, port)) => (host, port.strip_prefix(':')),
             None => host.split_once(':').map_or((host, None), |(host, port)| (host, Some(port))),
         };
-        let port = port.map(|port| port.parse().map_err(|_| format!("{port:?} is no port"))).transpose()?;
+        let port =
+            port.map(|port| port.parse().map_err(|_| GitAddressError::Port { port: port.to_owned() })).transpose()?;
         let (reference, folder) = fragment.split_once(':').unwrap_or((fragment, ""));
         let mut address = Self {
             scheme,
@@ -102,9 +125,7 @@ impl GitAddress {
                 "subdir" => address.folder = value.into(),
                 "commit" | "checksum" => address.commit = value.into(),
                 other => {
-                    return Err(format!(
-                        "the option {other:?} is not supported: use ref, branch, tag, subdir or commit"
-                    ));
+                    return Err(GitAddressError::UnknownOption { option: other.to_owned() });
                 }
             }
         }
@@ -112,24 +133,24 @@ impl GitAddress {
         Ok(address)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), GitAddressError> {
         let is_host = |c: char| c.is_ascii_alphanumeric() || "-._:".contains(c);
         if self.host.is_empty() || self.host.starts_with('-') || !self.host.chars().all(is_host) {
-            return Err(format!("{:?} is no host", self.host));
+            return Err(GitAddressError::Host { host: self.host.clone() });
         }
         let is_odd = |text: &str| text.starts_with('-') || text.chars().any(|c| c.is_control() || c == ' ');
         if is_odd(&self.path) || is_odd(&self.login) || self.path.trim_matches('/').is_empty() {
-            return Err("its path is not valid".to_owned());
+            return Err(GitAddressError::Path);
         }
         let reference = &self.reference;
         if is_odd(reference) || reference.contains("..") || reference.contains(['~', '^', ':', '?', '*', '[', '\\']) {
-            return Err(format!("{reference:?} is no branch, tag or commit"));
+            return Err(GitAddressError::Reference { reference: reference.clone() });
         }
         if self.folder.split('/').any(|part| part == "..") {
-            return Err(format!("the folder {:?} leads out of it", self.folder));
+            return Err(GitAddressError::Folder { folder: self.folder.clone() });
         }
         if !self.commit.chars().all(|c| c.is_ascii_hexdigit()) {
-            return Err(format!("{:?} is no commit", self.commit));
+            return Err(GitAddressError::Commit { commit: self.commit.clone() });
         }
         Ok(())
     }
@@ -155,7 +176,7 @@ impl GitAddress {
     ///
     /// # Errors
     /// As [`Self::parse`].
-    pub fn submodule(&self, url: &str, commit: &str) -> Result<Self, String> {
+    pub fn submodule(&self, url: &str, commit: &str) -> Result<Self, GitAddressError> {
         let mut found = if url.starts_with("./") || url.starts_with("../") {
             let mut parts: Vec<&str> = self.path.trim_end_matches('/').split('/').collect();
             for part in url.split('/') {
@@ -169,7 +190,7 @@ impl GitAddress {
         } else if Self::is_remote(url) {
             Self::parse(url)?
         } else {
-            return Err("only https, http, ssh and git are allowed".to_owned());
+            return Err(GitAddressError::Scheme);
         };
         found.reference = commit.into();
         found.folder.clear();
@@ -196,7 +217,9 @@ mod tests {
 
     fn read(address: &str) -> Result<(String, String, String), String> {
         assert!(GitAddress::is_git(address), "{address}");
-        GitAddress::parse(address).map(|git| (git.to_string(), git.reference, git.folder))
+        GitAddress::parse(address)
+            .map(|git| (git.to_string(), git.reference, git.folder))
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Routes, autoscaling and canaries: what managers do for clients.
 
+use std::io;
+use std::path::PathBuf;
+
 use async_trait::async_trait;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::certificate::Renewal;
@@ -41,4 +44,17 @@ pub fn terms(spec: &ServiceSpec, state: &dyn ClusterState) -> Option<String> {
         "certificates are ordered from Let's Encrypt, which means agreeing to https://letsencrypt.org/repository/"
             .into()
     })
+}
+
+/// Why a node's gateway does not run as ordered.
+#[derive(Debug, thiserror::Error)]
+pub enum ProcessError {
+    #[error("a running gateway does not answer: {error}")]
+    Silent { error: io::Error },
+    #[error("it cannot listen on port {port}: {error}")]
+    Listen { port: u16, error: io::Error },
+    #[error("its process cannot be started: {error}")]
+    Start { error: io::Error },
+    #[error("its process has failed: {error}; see {}/gateway.log", .dir.display())]
+    Failed { error: io::Error, dir: PathBuf },
 }

@@ -10,6 +10,7 @@ use skep_proto::model::backup::{
 use skep_proto::model::protection::Protection;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::{Backup, Catalog, Confidential, Removal, Retention};
+use skep_proto::model::schedule::ScheduleError;
 use skep_proto::model::{Labels, SecretSpec, Timestamp};
 
 use crate::ControlError;
@@ -48,8 +49,8 @@ pub trait PointWork: Send + Sync {
     fn term_led(&self) -> Option<u64>;
     fn repositories(&self) -> &dyn Repositories;
     fn access(&self, target: &str, repository: &str) -> Result<RepositoryAccess, ControlError>;
-    /// When a schedule is due next. The error says why it is invalid.
-    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, String>;
+    /// When a schedule is due next.
+    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, ScheduleError>;
     /// With its content.
     fn secret(&self, name: &str) -> Option<SecretSpec>;
     /// Has the nodes save the parts, and returns the sequence of their backups. The records get the results.

@@ -1,5 +1,7 @@
 //! The nodes' gateways and the DNS provider, as the leader uses them. The daemon has the client.
 
+mod error;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
@@ -7,17 +9,19 @@ use async_trait::async_trait;
 use skep_proto::model::dns_provider::DnsProvider;
 use skep_proto::model::gateway::GatewaySettings;
 
-/// Each call has a time limit. Errors are texts for the user.
+pub use self::error::{DnsError, ProbeError};
+
+/// Each call has a time limit.
 #[async_trait]
 pub trait WayInClient: Send + Sync + 'static {
     /// Succeeds if a gateway at the address is ready.
-    async fn probe(&self, address: IpAddr, settings: &GatewaySettings) -> Result<(), String>;
+    async fn probe(&self, address: IpAddr, settings: &GatewaySettings) -> Result<(), ProbeError>;
 
     /// For a name without records, a provider may return those of a wildcard.
-    async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, String>;
+    async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, DnsError>;
 
     /// It can be repeated after a new read, and adds addresses before it removes any.
-    async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String>;
+    async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), DnsError>;
 }
 
 pub struct Zone<'a> {

@@ -87,6 +87,16 @@ pub enum ControlError {
     },
 }
 
+impl ControlError {
+    pub fn invalid_argument(why: impl ToString) -> Self {
+        Self::InvalidArgument(why.to_string())
+    }
+
+    pub fn failed_precondition(why: impl ToString) -> Self {
+        Self::FailedPrecondition(why.to_string())
+    }
+}
+
 impl From<Unreadable> for ControlError {
     fn from(error: Unreadable) -> Self {
         Self::FailedPrecondition(error.to_string())

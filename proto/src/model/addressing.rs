@@ -60,13 +60,19 @@ pub fn unique_local(owner: &[u8]) -> Ipv6Net {
     Ipv6Net::new(Ipv6Addr::from(octets), 48).expect("48 is a prefix length")
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    #[error("no configured subnet or ip-range contain the IP address {address}")]
+    OutsideSubnets { address: IpAddr },
+}
+
 /// The subnet that contains a requested address.
 ///
 /// # Errors
 /// Docker's message if there is none.
-pub fn subnet_of(address: IpAddr, subnets: &[Subnet]) -> Result<&Subnet, String> {
+pub fn subnet_of(address: IpAddr, subnets: &[Subnet]) -> Result<&Subnet, AddressError> {
     let found = subnets.iter().find(|s| s.subnet.contains(&address));
-    found.ok_or_else(|| format!("no configured subnet or ip-range contain the IP address {address}"))
+    found.ok_or(AddressError::OutsideSubnets { address })
 }
 
 /// Checks the requested subnets of a network; returns the first error, with Docker's message where there is one.

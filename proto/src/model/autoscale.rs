@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Labels, ServiceMode, ServiceSpec};
 use crate::labels::{self, AUTOSCALE_LABEL, family};
-use crate::settings::{self, Value};
+use crate::settings::{self, SettingError, Value};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Autoscale {
@@ -32,10 +32,26 @@ pub enum Target {
     Amount(u64),
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AutoscaleError {
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    #[error("autoscaling needs the label {AUTOSCALE_LABEL}.max, with at least {least}")]
+    MaxTooLow { least: u64 },
+    #[error("{AUTOSCALE_LABEL}.together needs the label {AUTOSCALE_LABEL}.min=0")]
+    TogetherAboveZero,
+    #[error("only a replicated service can be autoscaled")]
+    NotReplicated,
+    #[error("scaling to zero or by requests needs a route: only the gateway counts requests")]
+    NoRoute,
+    #[error("autoscaling by a share of memory needs a reservation or a limit of memory")]
+    NoMemoryReference,
+}
+
 impl Autoscale {
     /// # Errors
     /// The invalid label, and what it may be.
-    pub fn read(labels: &Labels) -> Result<Option<Self>, String> {
+    pub fn read(labels: &Labels) -> Result<Option<Self>, AutoscaleError> {
         if !has_any(labels) {
             return Ok(None);
         }
@@ -47,13 +63,10 @@ impl Autoscale {
             this.set(key, value)?;
         }
         if this.max < this.min.max(1) {
-            return Err(format!(
-                "autoscaling needs the label {AUTOSCALE_LABEL}.max, with at least {}",
-                this.min.max(1)
-            ));
+            return Err(AutoscaleError::MaxTooLow { least: this.min.max(1) });
         }
         if this.is_together && this.min > 0 {
-            return Err(format!("{AUTOSCALE_LABEL}.together needs the label {AUTOSCALE_LABEL}.min=0"));
+            return Err(AutoscaleError::TogetherAboveZero);
         }
         if this.memory.is_none() && this.requests.is_none() && !(this.is_together && this.max == 1) {
             this.cpu.get_or_insert(Target::Percent(70));
@@ -86,7 +99,7 @@ impl Autoscale {
         self.memory?.of(first_set(bytes))
     }
 
-    fn set(&mut self, key: &str, value: Value<'_>) -> Result<(), String> {
+    fn set(&mut self, key: &str, value: Value<'_>) -> Result<(), AutoscaleError> {
         match (key, value) {
             (labels::AUTOSCALE_MIN_LABEL, Value::Number(tasks)) => self.min = tasks,
             (labels::AUTOSCALE_MAX_LABEL, Value::Number(tasks)) => self.max = tasks,
@@ -98,7 +111,7 @@ impl Autoscale {
             (labels::AUTOSCALE_IDLE_LABEL, Value::Duration(time)) => self.idle = time,
             (labels::AUTOSCALE_WINDOW_LABEL, Value::Duration(time)) => self.window = time,
             (labels::AUTOSCALE_TOGETHER_LABEL, Value::Flag(is_on)) => self.is_together = is_on,
-            _ => return Err(format!("the label {key} is not supported")),
+            _ => return Err(SettingError::Unsupported { key: key.to_owned() }.into()),
         }
         Ok(())
     }
@@ -129,19 +142,14 @@ pub fn keep_count(spec: &mut ServiceSpec, present: ServiceMode) {
     }
 }
 
-pub(super) fn check(spec: &ServiceSpec, has_route: bool) -> Result<(), String> {
+pub(super) fn check(spec: &ServiceSpec, has_route: bool) -> Result<(), AutoscaleError> {
     let Some(wanted) = Autoscale::read(&spec.annotations.labels)? else { return Ok(()) };
     Err(match spec.mode {
         ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::ReplicatedJob { .. } => {
-            "only a replicated service can be autoscaled"
+            AutoscaleError::NotReplicated
         }
-        _ if !has_route && (wanted.min_awake() == 0 || wanted.requests.is_some()) => {
-            "scaling to zero or by requests needs a route: only the gateway counts requests"
-        }
-        _ if wanted.memory.is_some() && wanted.memory_target(spec).is_none() => {
-            "autoscaling by a share of memory needs a reservation or a limit of memory"
-        }
+        _ if !has_route && (wanted.min_awake() == 0 || wanted.requests.is_some()) => AutoscaleError::NoRoute,
+        _ if wanted.memory.is_some() && wanted.memory_target(spec).is_none() => AutoscaleError::NoMemoryReference,
         ServiceMode::Replicated { .. } => return Ok(()),
-    }
-    .into())
+    })
 }

@@ -347,28 +347,40 @@ impl SavedBackup {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BucketError {
+    #[error("a bucket is s3://BUCKET or s3://BUCKET/PREFIX, of letters, digits and _.- only, not {url:?}")]
+    Url { url: String },
+    #[error("the endpoint is a URL without a user, like https://s3.example.com")]
+    Endpoint,
+    #[error("the region is a name like eu-central-1, not {region:?}")]
+    Region { region: String },
+    #[error("the keys need exactly one line {name}=VALUE")]
+    Key { name: &'static str },
+}
+
 impl Bucket {
     /// Reads `s3://BUCKET/PREFIX`. The keys remain to be set.
     ///
     /// # Errors
     /// What is wrong with the URL, the endpoint or the region.
-    pub fn parse(url: &str, endpoint: &str, region: &str) -> Result<Self, String> {
+    pub fn parse(url: &str, endpoint: &str, region: &str) -> Result<Self, BucketError> {
         let is_word = |word: &str| {
             !matches!(word, "" | "." | "..") && word.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
         };
         let path = url.strip_prefix("s3://").map(|path| path.trim_end_matches('/'));
-        let path = path.filter(|path| path.len() <= 512 && path.split('/').all(is_word)).ok_or_else(|| {
-            format!("a bucket is s3://BUCKET or s3://BUCKET/PREFIX, of letters, digits and _.- only, not {url:?}")
-        })?;
+        let path = path
+            .filter(|path| path.len() <= 512 && path.split('/').all(is_word))
+            .ok_or_else(|| BucketError::Url { url: url.to_owned() })?;
         let host = ["https://", "http://"].iter().find_map(|scheme| endpoint.strip_prefix(scheme));
         let host = host.map(|host| host.strip_prefix(BUCKET_IN_HOST).unwrap_or(host));
         let is_host =
             |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:[]/".contains(c));
         if !endpoint.is_empty() && !host.is_some_and(is_host) {
-            return Err("the endpoint is a URL without a user, like https://s3.example.com".into());
+            return Err(BucketError::Endpoint);
         }
         if !region.is_empty() && !is_word(region) {
-            return Err(format!("the region is a name like eu-central-1, not {region:?}"));
+            return Err(BucketError::Region { region: region.to_owned() });
         }
         let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
         Ok(Self {
@@ -385,14 +397,14 @@ impl Bucket {
     ///
     /// # Errors
     /// If a key is missing, or occurs twice. The text contains no key.
-    pub fn set_keys(&mut self, text: &str) -> Result<(), String> {
-        let value = |wanted: &str| {
+    pub fn set_keys(&mut self, text: &str) -> Result<(), BucketError> {
+        let value = |wanted: &'static str| {
             let lines = text.trim_start_matches('\u{feff}').lines();
             let pairs = lines.filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
             let values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(wanted));
             match Vec::from_iter(values.map(|(_, value)| value.trim().trim_matches(['"', '\''])))[..] {
                 [one] if !one.is_empty() && one.chars().all(|c| c.is_ascii_graphic()) => Ok(one.to_owned()),
-                _ => Err(format!("the keys need exactly one line {wanted}=VALUE")),
+                _ => Err(BucketError::Key { name: wanted }),
             }
         };
         self.access_key = value("AWS_ACCESS_KEY_ID")?;

@@ -6,7 +6,7 @@ use super::container::MountKind;
 use super::service::PublishMode;
 use super::{Labels, Service, ServiceMode, ServiceSpec, Timestamp};
 use crate::labels::{CANARY_INTERVAL_LABEL, CANARY_LABEL, CANARY_NO_TRAFFIC_LABEL, CANARY_STEPS_LABEL, family};
-use crate::settings::{self, Value};
+use crate::settings::{self, SettingError, Value};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CanaryRules {
@@ -31,10 +31,24 @@ pub struct Canary {
     pub since: Timestamp,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CanaryError {
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    #[error("only a replicated service can have a canary")]
+    NotReplicated,
+    #[error("a canary needs a route: the gateway splits the requests")]
+    NoRoute,
+    #[error(
+        "a canary runs two versions side by side, so its service cannot write to a named volume or have a host port"
+    )]
+    Exclusive,
+}
+
 impl CanaryRules {
     /// # Errors
     /// The invalid label, and what it may be.
-    pub fn read(labels: &Labels) -> Result<Option<Self>, String> {
+    pub fn read(labels: &Labels) -> Result<Option<Self>, CanaryError> {
         let mut rules = None;
         for (option, value) in family(labels, CANARY_LABEL) {
             let usual = || Self { steps: vec![10, 50], interval: Duration::from_secs(60), needs_traffic: false };
@@ -43,7 +57,7 @@ impl CanaryRules {
                 (CANARY_STEPS_LABEL, Value::Steps(steps)) => rules.steps = steps,
                 (CANARY_INTERVAL_LABEL, Value::Duration(time)) => rules.interval = time,
                 (CANARY_NO_TRAFFIC_LABEL, Value::Text(word)) => rules.needs_traffic = word == "pause",
-                (key, _) => return Err(format!("the label {key} is not supported")),
+                (key, _) => return Err(SettingError::Unsupported { key: key.to_owned() }.into()),
             }
         }
         Ok(rules)
@@ -61,7 +75,7 @@ pub fn share(service: &Service) -> Option<u8> {
     steps.get(canary.step as usize).or(steps.last()).copied()
 }
 
-pub(super) fn check(spec: &ServiceSpec, has_route: bool) -> Result<(), String> {
+pub(super) fn check(spec: &ServiceSpec, has_route: bool) -> Result<(), CanaryError> {
     if CanaryRules::read(&spec.annotations.labels)?.is_none() {
         return Ok(());
     }
@@ -72,14 +86,9 @@ pub(super) fn check(spec: &ServiceSpec, has_route: bool) -> Result<(), String> {
     });
     let has_host_port = spec.endpoint.iter().flat_map(|endpoint| &endpoint.ports).any(|p| p.mode == PublishMode::Host);
     Err(match spec.mode {
-        ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::ReplicatedJob { .. } => {
-            "only a replicated service can have a canary"
-        }
-        _ if !has_route => "a canary needs a route: the gateway splits the requests",
-        _ if has_volume || has_host_port => {
-            "a canary runs two versions side by side, so its service cannot write to a named volume or have a host port"
-        }
+        ServiceMode::Global | ServiceMode::GlobalJob | ServiceMode::ReplicatedJob { .. } => CanaryError::NotReplicated,
+        _ if !has_route => CanaryError::NoRoute,
+        _ if has_volume || has_host_port => CanaryError::Exclusive,
         ServiceMode::Replicated { .. } => return Ok(()),
-    }
-    .into())
+    })
 }

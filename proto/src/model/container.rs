@@ -85,20 +85,26 @@ pub struct ContainerSpec {
     pub host_options: Option<Box<HostOptions>>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum EtcTextError {
+    #[error("invalid {what} {text:?}: it must not contain control characters")]
+    ControlCharacter { what: &'static str, text: String },
+}
+
 impl ContainerSpec {
     /// Checks the texts that become part of a line in the container's `/etc/hostname`, `/etc/hosts` or
     /// `/etc/resolv.conf`. `domainname` is that of a plain container.
     ///
     /// # Errors
     /// The message for a text with a control character, which could begin another line.
-    pub fn check_etc_texts(&self, domainname: &str) -> Result<(), String> {
+    pub fn check_etc_texts(&self, domainname: &str) -> Result<(), EtcTextError> {
         let names = [("host name", self.hostname.as_str()), ("domain name", domainname)];
         let hosts = self.hosts.iter().map(|line| ("host entry", line.as_str()));
         let search = self.dns.iter().flat_map(|dns| &dns.search).map(|text| ("DNS search domain", text.as_str()));
         let options = self.dns.iter().flat_map(|dns| &dns.options).map(|text| ("DNS option", text.as_str()));
         let mut all = names.into_iter().chain(hosts).chain(search).chain(options);
         match all.find(|(_, text)| text.contains(|c: char| c.is_control() && c != '\t')) {
-            Some((what, text)) => Err(format!("invalid {what} {text:?}: it must not contain control characters")),
+            Some((what, text)) => Err(EtcTextError::ControlCharacter { what, text: text.to_owned() }),
             None => Ok(()),
         }
     }
@@ -320,7 +326,7 @@ mod tests {
         let plain = ContainerSpec { hostname: "a.b".into(), hosts: vec!["10.0.0.1\tdb".into()], ..Default::default() };
         assert_eq!(plain.check_etc_texts("example.com"), Ok(()));
         let text = "invalid domain name \"a\\nb\": it must not contain control characters";
-        assert_eq!(plain.check_etc_texts("a\nb"), Err(text.to_owned()));
+        assert_eq!(plain.check_etc_texts("a\nb").unwrap_err().to_string(), text);
         let wrong = || vec!["a\nnameserver 192.0.2.1".to_owned()];
         for spec in [
             ContainerSpec { hostname: "a\rb".into(), ..plain.clone() },

@@ -25,10 +25,21 @@ pub enum TsigAlgorithm {
     Sha512,
 }
 
+/// The texts say nothing of what a secret contains.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DnsProviderError {
+    #[error("the DNS provider is rfc2136:SERVER[:PORT], cloudflare or command:/PATH")]
+    Unknown,
+    #[error("Cloudflare needs a secret with an API token alone")]
+    Token,
+    #[error("RFC 2136 needs a file of tsig-keygen or hmac-sha256:NAME:BASE64, with SHA-256, -384 or -512")]
+    TsigKey,
+}
+
 impl DnsProvider {
     /// # Errors
-    /// A text that says what it may be.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    /// [`DnsProviderError`].
+    pub fn parse(text: &str) -> Result<Self, DnsProviderError> {
         let server = |server: &str| {
             let url =
                 url::Url::parse(&format!("dns://{server}")).ok().filter(|_| !server.contains(['/', '@', '?', '#']))?;
@@ -41,17 +52,17 @@ impl DnsProvider {
             Some(("command", path)) if path.starts_with('/') => Some(Self::Command(path.into())),
             Some(_) | None => None,
         };
-        provider.ok_or("the DNS provider is rfc2136:SERVER[:PORT], cloudflare or command:/PATH")
+        provider.ok_or(DnsProviderError::Unknown)
     }
 
     /// # Errors
-    /// A text that says what the secret must have, and nothing of what it has.
-    pub fn check_secret(&self, secret: &str) -> Result<(), &'static str> {
+    /// [`DnsProviderError`].
+    pub fn check_secret(&self, secret: &str) -> Result<(), DnsProviderError> {
         let token = secret.trim();
         match self {
             Self::Rfc2136(_) => TsigKey::parse(secret).map(drop),
             Self::Cloudflare if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) => {
-                Err("Cloudflare needs a secret with an API token alone")
+                Err(DnsProviderError::Token)
             }
             Self::Cloudflare | Self::Command(_) => Ok(()),
         }
@@ -62,8 +73,8 @@ impl TsigKey {
     /// Reads the format of `nsupdate -y`, or the file that `tsig-keygen` writes.
     ///
     /// # Errors
-    /// A text that says what it may be.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    /// [`DnsProviderError`].
+    pub fn parse(text: &str) -> Result<Self, DnsProviderError> {
         let key = || {
             let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
             let words = lines.flat_map(|line| line.split([':', ' ', '\t', '"', '{', '}', ';']));
@@ -84,7 +95,7 @@ impl TsigKey {
             let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
             is_name(&name).then_some(Self { algorithm, name, secret })
         };
-        key().ok_or("RFC 2136 needs a file of tsig-keygen or hmac-sha256:NAME:BASE64, with SHA-256, -384 or -512")
+        key().ok_or(DnsProviderError::TsigKey)
     }
 }
 

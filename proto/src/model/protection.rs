@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Labels;
 use super::repository::Retention;
-use super::schedule::Times;
+use super::schedule::{ScheduleError, Times};
 use crate::labels::{
     AFTER_BACKUP_LABEL, BACKUP_KEEP_LABEL, BACKUP_LABEL, BACKUP_TARGET_LABEL, BACKUP_ZONE_LABEL, BEFORE_BACKUP_LABEL,
     CONSISTENCY_LABEL, DUMP_LABEL, FAILOVER_LABEL, HOOK_CONTAINER_LABEL, HOOK_TIMEOUT_LABEL, MAX_LOSS_LABEL,
     MAX_PAUSE_LABEL, RESTORE_FROM_LABEL, STANDBY_INTERVAL_LABEL, STANDBY_LABEL,
 };
-use crate::settings::{self, Object, Value};
+use crate::settings::{self, Object, SettingError, Type, Value};
 
 /// The labels of a service that [`Hooks`] reads.
 pub const HOOK_LABELS: [&str; 5] =
@@ -89,19 +89,54 @@ impl Default for Protection {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LabelError {
+    #[error("the label {key} of a volume {why}")]
+    Volume { key: String, why: LabelFault },
+    #[error("{FAILOVER_LABEL}=auto needs a copy to fail over to: add the label {STANDBY_LABEL}=1")]
+    NoStandby,
+    #[error("{MAX_LOSS_LABEL} must be longer than {STANDBY_INTERVAL_LABEL}, or no copy would do")]
+    MaxLossTooShort,
+    #[error("the label {BACKUP_ZONE_LABEL} of a volume is a time zone like Europe/Berlin, not {zone:?}")]
+    UnknownZone { zone: String },
+    #[error("the label {key} has no effect on a service: it is a label of the volume")]
+    NotOfService { key: String },
+    #[error("the label {key} is unknown; a service has these: {}", HOOK_LABELS.join(", "))]
+    UnknownHook { key: String },
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+}
+
+/// What is wrong with one label of a volume. The text continues a sentence that names the label.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LabelFault {
+    #[error("has no effect: it is a label of the service")]
+    OfService,
+    #[error("is unknown; these exist: {}", label_names())]
+    Unknown,
+    #[error("is {kind}, not {value:?}")]
+    Invalid { kind: &'static Type, value: String },
+    #[error("is never or a schedule: {0}")]
+    Schedule(ScheduleError),
+    #[error("is invalid: {0}")]
+    Retention(RetentionError),
+    #[error("is not supported")]
+    Unsupported,
+}
+
 impl Protection {
     /// # Errors
     /// The invalid label, and what it may be. [`check::read`] also checks the time zone.
-    pub fn read(labels: &Labels) -> Result<Self, String> {
+    pub fn read(labels: &Labels) -> Result<Self, LabelError> {
         let mut this = Self::default();
         for (key, value) in labels.iter().filter(|(key, _)| is_reserved(key)) {
-            this.set(key, value).map_err(|why| format!("the label {key} of a volume {why}"))?;
+            this.set(key, value).map_err(|why| LabelError::Volume { key: key.clone(), why })?;
         }
         if this.is_automatic && this.standbys == 0 {
-            return Err(format!("{FAILOVER_LABEL}=auto needs a copy to fail over to: add the label {STANDBY_LABEL}=1"));
+            return Err(LabelError::NoStandby);
         }
         if this.is_automatic && this.max_loss <= this.interval {
-            return Err(format!("{MAX_LOSS_LABEL} must be longer than {STANDBY_INTERVAL_LABEL}, or no copy would do"));
+            return Err(LabelError::MaxLossTooShort);
         }
         Ok(this)
     }
@@ -127,23 +162,23 @@ impl Protection {
             || (!other.schedule.is_empty() && saves_less)
     }
 
-    fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), LabelFault> {
         if HOOK_LABELS.contains(&key) {
-            return Err("has no effect: it is a label of the service".into());
+            return Err(LabelFault::OfService);
         }
         let setting = settings::find(key).filter(|_| is_label(key));
-        let setting = setting.ok_or_else(|| format!("is unknown; these exist: {}", label_names()))?;
-        let invalid = || format!("is {}, not {value:?}", setting.kind);
+        let setting = setting.ok_or(LabelFault::Unknown)?;
+        let invalid = || LabelFault::Invalid { kind: &setting.kind, value: value.to_owned() };
         match (key, setting.kind.parse(value).ok_or_else(invalid)?) {
             (BACKUP_LABEL, Value::Text("never")) => self.schedule.clear(),
             (BACKUP_LABEL, Value::Text(times)) => {
-                Times::parse(times).map_err(|why| format!("is never or a schedule: {why}"))?;
+                Times::parse(times).map_err(LabelFault::Schedule)?;
                 times.clone_into(&mut self.schedule);
             }
             (BACKUP_ZONE_LABEL, Value::Text(zone)) => zone.clone_into(&mut self.time_zone),
             (BACKUP_TARGET_LABEL, Value::Text(target)) => target.clone_into(&mut self.target),
             (BACKUP_KEEP_LABEL, Value::Text(counts)) => {
-                self.keep = counts.parse().map_err(|why| format!("is invalid: {why}"))?;
+                self.keep = counts.parse().map_err(LabelFault::Retention)?;
             }
             (STANDBY_LABEL, Value::Number(copies)) => self.standbys = copies.try_into().map_err(|_| invalid())?,
             (STANDBY_INTERVAL_LABEL, Value::Duration(time)) => self.interval = time,
@@ -156,7 +191,7 @@ impl Protection {
                 let (target, volume) = names.ok_or_else(invalid)?;
                 self.restore_from = Some((target.to_owned(), volume.to_owned()));
             }
-            _ => return Err("is not supported".into()),
+            _ => return Err(LabelFault::Unsupported),
         }
         Ok(())
     }
@@ -200,11 +235,11 @@ impl Hooks {
     ///
     /// # Errors
     /// The invalid label, and what it may be.
-    pub fn read(service: &str, labels: &Labels) -> Result<Option<Self>, String> {
+    pub fn read(service: &str, labels: &Labels) -> Result<Option<Self>, LabelError> {
         if let Some(key) = labels.keys().find(|key| is_reserved(key) && !HOOK_LABELS.contains(&key.as_str())) {
             return Err(match is_label(key) {
-                true => format!("the label {key} has no effect on a service: it is a label of the volume"),
-                false => format!("the label {key} is unknown; a service has these: {}", HOOK_LABELS.join(", ")),
+                true => LabelError::NotOfService { key: key.clone() },
+                false => LabelError::UnknownHook { key: key.clone() },
             });
         }
         let timeout = settings::read(labels, HOOK_TIMEOUT_LABEL)?.and_then(Value::duration).unwrap_or_default();
@@ -235,19 +270,23 @@ impl Retention {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RetentionError {
+    #[error(
+        "write all, or counts for last, hourly, daily, weekly, monthly and yearly, like daily=7,weekly=4, \
+         not {part:?}"
+    )]
+    Invalid { part: String },
+}
+
 impl FromStr for Retention {
-    type Err = String;
+    type Err = RetentionError;
 
     /// `daily=7,weekly=4`, or `all`.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, RetentionError> {
         let mut this = Self::default();
         for part in text.split(',').filter(|_| text != "all") {
-            let wrong = || {
-                format!(
-                    "write all, or counts for last, hourly, daily, weekly, monthly and yearly, like daily=7,weekly=4, \
-                     not {part:?}"
-                )
-            };
+            let wrong = || RetentionError::Invalid { part: part.to_owned() };
             let (period, count) = part.trim().split_once('=').ok_or_else(wrong)?;
             let (_, field) = this.periods().into_iter().find(|(name, _)| *name == period).ok_or_else(wrong)?;
             *field = count.parse().ok().filter(|count| (1..=100_000).contains(count)).ok_or_else(wrong)?;
@@ -317,11 +356,11 @@ mod tests {
             "skep.restore-from=far/../x",
         ] {
             let (error, key) = (Protection::read(&labels(text)).unwrap_err(), text.split('=').next().unwrap());
-            assert!(error.contains(key), "{text}: {error}");
+            assert!(error.to_string().contains(key), "{text}: {error}");
         }
         for text in ["skep.backup=@daily", "skep.backup.befor=sync", "skep.backup.timeout=5"] {
             let (error, key) = (Hooks::read("db", &labels(text)).unwrap_err(), text.split('=').next().unwrap());
-            assert!(error.contains(key), "{text}: {error}");
+            assert!(error.to_string().contains(key), "{text}: {error}");
         }
     }
 }

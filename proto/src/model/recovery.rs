@@ -147,25 +147,35 @@ pub struct SnapshotRequest {
     pub node: String,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FindSnapshotError {
+    #[error(
+        "the volume {volume} has no snapshot {name}{}",
+        String::from_iter(.warnings.iter().flat_map(|one| ["; ", one]))
+    )]
+    Missing { volume: String, name: String, warnings: Vec<String> },
+    #[error("several nodes have a snapshot {name} of {volume}: name one with --node")]
+    Ambiguous { volume: String, name: String },
+}
+
 impl SnapshotList {
     /// The only snapshot of that volume and name. `node` is a host name, or empty.
     ///
     /// # Errors
-    /// A text that says whether there are none or several.
-    pub fn find(&self, volume: &str, name: &str, node: &str) -> Result<Snapshot, String> {
+    /// [`FindSnapshotError`].
+    pub fn find(&self, volume: &str, name: &str, node: &str) -> Result<Snapshot, FindSnapshotError> {
         let mut named = Vec::from_iter(self.snapshots.iter().filter(|one| one.volume == volume && one.name == name));
         if named.len() > 1 {
             named.retain(|one| node.is_empty() || one.node == node);
         }
         match named[..] {
             [one] => Ok(one.clone()),
-            [] => Err([format!("the volume {volume} has no snapshot {name}")]
-                .iter()
-                .chain(&self.warnings)
-                .cloned()
-                .collect::<Vec<_>>()
-                .join("; ")),
-            _ => Err(format!("several nodes have a snapshot {name} of {volume}: name one with --node")),
+            [] => Err(FindSnapshotError::Missing {
+                volume: volume.to_owned(),
+                name: name.to_owned(),
+                warnings: self.warnings.clone(),
+            }),
+            _ => Err(FindSnapshotError::Ambiguous { volume: volume.to_owned(), name: name.to_owned() }),
         }
     }
 }

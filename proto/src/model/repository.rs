@@ -97,20 +97,38 @@ pub struct Removal {
     pub all_nodes_lock: bool,
 }
 
+/// Why the latest backup is not restored unless the user names it with `option`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LatestError {
+    #[error(
+        "backup {damaged:.8} is damaged, and may be newer than backup {id:.8}: to restore that one, name it with \
+         {option} {id:.8}"
+    )]
+    MaybeOutdated { damaged: String, id: String, option: String },
+    #[error("backup {damaged:.8} is damaged, and no other can take its place")]
+    OnlyDamaged { damaged: String },
+    #[error(
+        "the volume may have started empty between backup {earlier:.8} ({}) and the latest, {latest:.8} ({}): choose \
+         one with {option} ID",
+        bytes(*.earlier_size),
+        bytes(*.latest_size)
+    )]
+    MaybeEmptied { earlier: String, earlier_size: u64, latest: String, latest_size: u64, option: String },
+}
+
 /// Refuses to take `chosen` for the latest backup, or to say that there is none, while a damaged one may be newer.
 ///
 /// # Errors
-/// A text for the user, in which `option` is the way to name a backup.
-pub fn check_latest(chosen: Option<&Backup>, damaged: &[DamagedBackup], option: &str) -> Result<(), String> {
+/// [`LatestError`].
+pub fn check_latest(chosen: Option<&Backup>, damaged: &[DamagedBackup], option: &str) -> Result<(), LatestError> {
     let is_older =
         |other: &DamagedBackup| other.before.zip(chosen).is_some_and(|(before, chosen)| before <= chosen.sequence);
     let Some(damaged) = damaged.iter().find(|other| !is_older(other)) else { return Ok(()) };
     Err(match chosen {
-        Some(Backup { id, .. }) => format!(
-            "backup {:.8} is damaged, and may be newer than backup {id:.8}: to restore that one, name it with {option} {id:.8}",
-            damaged.id
-        ),
-        None => format!("backup {:.8} is damaged, and no other can take its place", damaged.id),
+        Some(Backup { id, .. }) => {
+            LatestError::MaybeOutdated { damaged: damaged.id.clone(), id: id.clone(), option: option.to_owned() }
+        }
+        None => LatestError::OnlyDamaged { damaged: damaged.id.clone() },
     })
 }
 
@@ -126,8 +144,8 @@ pub fn larger_before<'a>(all: &'a [Backup], chosen: &Backup) -> Option<&'a Backu
 /// Refuses to take the latest backup unasked if it seems to be of a volume that has started empty.
 ///
 /// # Errors
-/// A text for the user, in which `option` is the way to name a backup.
-pub fn check_not_emptied(all: &[Backup], option: &str) -> Result<(), String> {
+/// [`LatestError`].
+pub fn check_not_emptied(all: &[Backup], option: &str) -> Result<(), LatestError> {
     let Some(latest) = all.last() else { return Ok(()) };
     let Some(earlier) = larger_before(all, latest) else { return Ok(()) };
     // A backup by hand has no lineage, so it may be of the same volume, which has only shrunk.
@@ -135,13 +153,13 @@ pub fn check_not_emptied(all: &[Backup], option: &str) -> Result<(), String> {
     if earlier.size - latest.size <= margin {
         return Ok(());
     }
-    Err(format!(
-        "the volume may have started empty between backup {:.8} ({}) and the latest, {:.8} ({}): choose one with {option} ID",
-        earlier.id,
-        bytes(earlier.size),
-        latest.id,
-        bytes(latest.size)
-    ))
+    Err(LatestError::MaybeEmptied {
+        earlier: earlier.id.clone(),
+        earlier_size: earlier.size,
+        latest: latest.id.clone(),
+        latest_size: latest.size,
+        option: option.to_owned(),
+    })
 }
 
 impl fmt::Debug for Confidential {

@@ -35,13 +35,19 @@ impl fmt::Display for Role {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseRoleError {
+    #[error("{text:?} is not a role: use viewer, operator or admin")]
+    Unknown { text: String },
+}
+
 impl FromStr for Role {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
+    type Err = ParseRoleError;
+    fn from_str(text: &str) -> Result<Self, ParseRoleError> {
         // Kubernetes calls a viewer's role `view`.
         let name = if text == "view" { "viewer" } else { text };
         let found = Self::ALL.into_iter().find(|role| role.as_str() == name);
-        found.ok_or_else(|| format!("{text:?} is not a role: use viewer, operator or admin"))
+        found.ok_or_else(|| ParseRoleError::Unknown { text: text.to_owned() })
     }
 }
 

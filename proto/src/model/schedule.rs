@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Labels;
 use crate::labels::{CONCURRENCY_LABEL, DEADLINE_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL, ZONE_LABEL};
-use crate::settings::{self, Value};
+use crate::settings::{self, SettingError, Value};
 
 /// All labels of a schedule. A change to any of them applies to later runs.
 pub const LABELS: [&str; 5] = [SCHEDULE_LABEL, ZONE_LABEL, CONCURRENCY_LABEL, DEADLINE_LABEL, SUSPENDED_LABEL];
@@ -57,13 +57,35 @@ pub struct Times {
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ScheduleError {
+    #[error(transparent)]
+    Setting(#[from] SettingError),
+    #[error(
+        "a schedule has five fields (minute, hour, day, month, day of week), like \"0 3 * * *\", or is @hourly, \
+         @daily, @weekly, @monthly or @yearly, not {text:?}"
+    )]
+    FieldCount { text: String },
+    #[error(
+        "@every needs minutes or hours that divide an hour or a day evenly, like 15m or 6h, not {text:?}: use the \
+         five fields instead"
+    )]
+    Every { text: String },
+    #[error("the {what} of a schedule is a number from {least} to {most}, a range, a step or *, not {field:?}")]
+    Field { what: &'static str, least: u32, most: u32, field: String },
+    #[error("the time zone {name:?} is not known: name one like \"Europe/Berlin\", or leave it out for UTC")]
+    UnknownZone { name: String },
+    #[error("the schedule {times:?} names a day that never comes")]
+    NeverDue { times: String },
+}
+
 impl Times {
     /// Parses five fields, or a name like `@daily`. A field has numbers, names, `*` or `?`, ranges `1-5`, steps `*/15`,
     /// and lists of them.
     ///
     /// # Errors
     /// The invalid field and the expected format.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ScheduleError> {
         if let Some(every) = text.trim().strip_prefix("@every ") {
             return parse_every(every.trim());
         }
@@ -77,10 +99,7 @@ impl Times {
         };
         let fields: Vec<&str> = text.split_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields.as_slice() else {
-            return Err(format!(
-                "a schedule has five fields (minute, hour, day, month, day of week), like \"0 3 * * *\", or is @hourly, \
-                 @daily, @weekly, @monthly or @yearly, not {text:?}"
-            ));
+            return Err(ScheduleError::FieldCount { text: text.to_owned() });
         };
         let weekdays = bits(weekday, "day of week", 0, 7, &WEEKDAYS, 0)?;
         Ok(Self {
@@ -102,13 +121,8 @@ fn is_open(field: &str) -> bool {
 
 /// Parses `@every 15m`. The interval must divide an hour or a day evenly, and counts from its start. Other intervals
 /// cannot be expressed as times of day.
-fn parse_every(text: &str) -> Result<Times, String> {
-    let wrong = || {
-        format!(
-            "@every needs minutes or hours that divide an hour or a day evenly, like 15m or 6h, not {text:?}: use the \
-             five fields instead"
-        )
-    };
+fn parse_every(text: &str) -> Result<Times, ScheduleError> {
+    let wrong = || ScheduleError::Every { text: text.to_owned() };
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?);
     let number: u32 = number.parse().map_err(|_| wrong())?;
     let minutes = match unit {
@@ -127,9 +141,15 @@ fn parse_every(text: &str) -> Result<Times, String> {
 }
 
 /// The bits of one field. `names` stand for numbers from `first_name`.
-fn bits(field: &str, what: &str, least: u32, most: u32, names: &[&str], first_name: u32) -> Result<u64, String> {
-    let wrong =
-        || format!("the {what} of a schedule is a number from {least} to {most}, a range, a step or *, not {field:?}");
+fn bits(
+    field: &str,
+    what: &'static str,
+    least: u32,
+    most: u32,
+    names: &[&str],
+    first_name: u32,
+) -> Result<u64, ScheduleError> {
+    let wrong = || ScheduleError::Field { what, least, most, field: field.to_owned() };
     let number = |text: &str| {
         let lower = text.to_ascii_lowercase();
         let named = names.iter().zip(first_name..).find(|(name, _)| **name == lower).map(|(_, number)| number);
@@ -183,7 +203,7 @@ impl Schedule {
     ///
     /// # Errors
     /// The invalid label and the expected format. [`Times::parse`] checks the times.
-    pub fn read(labels: &Labels) -> Result<Option<Self>, String> {
+    pub fn read(labels: &Labels) -> Result<Option<Self>, ScheduleError> {
         let Some(times) = labels.get(SCHEDULE_LABEL) else { return Ok(None) };
         let concurrency = match settings::read(labels, CONCURRENCY_LABEL)? {
             Some(Value::Text("replace")) => Concurrency::Replace,
@@ -261,6 +281,6 @@ mod tests {
         labels.insert(CONCURRENCY_LABEL.to_owned(), "allow".to_owned());
         assert_eq!(Schedule::read(&labels).unwrap().unwrap().concurrency, Concurrency::Allow);
         labels.insert(CONCURRENCY_LABEL.to_owned(), "queue".to_owned());
-        assert!(Schedule::read(&labels).unwrap_err().contains("forbid, replace or allow"));
+        assert!(Schedule::read(&labels).unwrap_err().to_string().contains("forbid, replace or allow"));
     }
 }

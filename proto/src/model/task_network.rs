@@ -43,27 +43,40 @@ impl TaskSpec {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TaskNetworkError {
+    #[error("the network {SHARED_NETWORK}NAME names another service, and is the only one")]
+    InvalidShared,
+    #[error("a service in the network of {other} has no ports or routes: give them to {other}")]
+    SharedWithPorts { other: String },
+    #[error("{IPV4_OPTION} is an IPv4 address, and {IPV6_OPTION} an IPv6 address")]
+    AddressFamily,
+    #[error(
+        "a service with a fixed address has one task, no autoscaling and no canary: remove the address, \
+         and use the service's name"
+    )]
+    FixedAddress,
+}
+
 impl ServiceSpec {
     /// Checks its shared network and its fixed addresses, as far as they do not depend on the cluster.
     ///
     /// # Errors
     /// What is wrong, and what to do.
-    pub fn check_task_network(&self) -> Result<(), String> {
+    pub fn check_task_network(&self) -> Result<(), TaskNetworkError> {
         if let Some(other) = self.task.shared_network() {
             if other.is_empty() || other == self.annotations.name || self.task.networks.len() > 1 {
-                return Err(format!("the network {SHARED_NETWORK}NAME names another service, and is the only one"));
+                return Err(TaskNetworkError::InvalidShared);
             }
             let has_ports = self.endpoint.iter().any(|endpoint| !endpoint.ports.is_empty());
             if has_ports || self.has_routes() {
-                return Err(format!(
-                    "a service in the network of {other} has no ports or routes: give them to {other}"
-                ));
+                return Err(TaskNetworkError::SharedWithPorts { other: other.to_owned() });
             }
         }
         for network in &self.task.networks {
             let given = [IPV4_OPTION, IPV6_OPTION].iter().filter(|key| network.driver_options.contains_key(**key));
             if given.count() != network.fixed_addresses().count() {
-                return Err(format!("{IPV4_OPTION} is an IPv4 address, and {IPV6_OPTION} an IPv6 address"));
+                return Err(TaskNetworkError::AddressFamily);
             }
         }
         let is_single = matches!(
@@ -74,11 +87,7 @@ impl ServiceSpec {
         let is_steered = |family| crate::labels::family(&self.annotations.labels, family).next().is_some();
         let may_grow = is_steered(crate::labels::AUTOSCALE_LABEL) || is_steered(crate::labels::CANARY_LABEL);
         if self.task.has_fixed_address() && (!is_single || may_grow) {
-            return Err(
-                "a service with a fixed address has one task, no autoscaling and no canary: remove the address, \
-                        and use the service's name"
-                    .into(),
-            );
+            return Err(TaskNetworkError::FixedAddress);
         }
         Ok(())
     }

@@ -21,21 +21,24 @@ pub enum PasswordHash {
     Sha1(String),
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UsersError {
+    #[error(
+        "line {line} is not NAME:HASH with MD5, SHA-1, or bcrypt up to the cost {MAX_BCRYPT_COST}: write it with \
+         htpasswd -nB NAME"
+    )]
+    InvalidLine { line: usize },
+}
+
 impl Users {
     /// # Errors
     /// The number of the invalid line, without its content.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn read(text: &str) -> Result<Self, UsersError> {
         let lines =
             text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let users = lines.map(|(at, line)| {
             let user = line.split_once(':').and_then(|(name, hash)| Some((name.to_owned(), PasswordHash::read(hash)?)));
-            user.ok_or_else(|| {
-                format!(
-                    "line {} is not NAME:HASH with MD5, SHA-1, or bcrypt up to the cost {MAX_BCRYPT_COST}: write it with \
-                     htpasswd -nB NAME",
-                    at + 1
-                )
-            })
+            user.ok_or(UsersError::InvalidLine { line: at + 1 })
         });
         users.collect::<Result<_, _>>().map(Self)
     }

@@ -139,11 +139,11 @@ pub fn of_plain_volume(name: &str, key: &str) -> Option<String> {
 ///
 /// # Errors
 /// The first one.
-pub fn check_service(spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), String> {
+pub fn check_service<'a>(spec: &'a ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Mistake<'a>> {
     let known = before.into_iter().flat_map(of_service).filter(|mistake| mistake.is_unsafe);
     let known = BTreeSet::from_iter(known.map(|mistake| mistake.key));
     let new = of_service(spec).find(|mistake| mistake.is_unsafe && !known.contains(mistake.key));
-    new.map_or(Ok(()), |mistake| Err(mistake.to_string()))
+    new.map_or(Ok(()), Err)
 }
 
 /// Any name after `skep.route.` that is no option names a route, so only the value tells a mistake from a route.

@@ -122,12 +122,22 @@ pub fn option_names(family: &str) -> String {
     Vec::from_iter(options(family).map(|(name, _)| name)).join(", ")
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SettingError {
+    #[error("{name:?} is no option of {family}; these exist: {}", option_names(.family))]
+    UnknownOption { name: String, family: String },
+    #[error("the label {key} is {kind}, not {text:?}")]
+    Invalid { key: String, kind: &'static Type, text: String },
+    #[error("the label {key} is not supported")]
+    Unsupported { key: String },
+}
+
 /// Reads the stored value of the label `FAMILY.NAME`.
 ///
 /// # Errors
-/// A text that names the label, and says what it may be.
-pub fn read_option<'a>(family: &str, name: &str, text: &'a str) -> Result<(&'static str, Value<'a>), String> {
-    let unknown = || format!("{name:?} is no option of {family}; these exist: {}", option_names(family));
+/// [`SettingError`].
+pub fn read_option<'a>(family: &str, name: &str, text: &'a str) -> Result<(&'static str, Value<'a>), SettingError> {
+    let unknown = || SettingError::UnknownOption { name: name.to_owned(), family: family.to_owned() };
     let setting = option(family, name).ok_or_else(unknown)?;
     Ok((setting.key, setting.read(text)?))
 }
@@ -135,8 +145,8 @@ pub fn read_option<'a>(family: &str, name: &str, text: &'a str) -> Result<(&'sta
 /// Reads the stored value of a label, or else its default.
 ///
 /// # Errors
-/// A text that names the label, and says what it may be.
-pub fn read<'a>(labels: &'a Labels, key: &str) -> Result<Option<Value<'a>>, String> {
+/// [`SettingError`].
+pub fn read<'a>(labels: &'a Labels, key: &str) -> Result<Option<Value<'a>>, SettingError> {
     let Some(setting) = find(key) else { return Ok(None) };
     let text = labels.get(key).map(String::as_str).or(Some(setting.default).filter(|text| !text.is_empty()));
     text.map(|text| setting.read(text)).transpose()
@@ -162,8 +172,8 @@ pub fn normalise_service(spec: &mut ServiceSpec) {
 /// Checks the types of a service's labels. Those that it has had `before` stay accepted.
 ///
 /// # Errors
-/// A text that names the label, and says what it may be.
-pub fn check_values(labels: &Labels, before: Option<&Labels>) -> Result<(), String> {
+/// [`SettingError`].
+pub fn check_values(labels: &Labels, before: Option<&Labels>) -> Result<(), SettingError> {
     let new = labels.iter().filter(|(key, value)| before.is_none_or(|before| before.get(*key) != Some(*value)));
     for (key, value) in new {
         if let Some(setting) = find(key).filter(|setting| setting.objects.contains(&Object::Service)) {
@@ -181,8 +191,8 @@ impl Setting {
     /// Reads a stored value.
     ///
     /// # Errors
-    /// A text that names the label, and says what it may be.
-    pub fn read<'a>(&self, text: &'a str) -> Result<Value<'a>, String> {
+    /// [`SettingError`].
+    pub fn read<'a>(&'static self, text: &'a str) -> Result<Value<'a>, SettingError> {
         self.kind.parse(text).ok_or_else(|| self.invalid(self.key, text))
     }
 
@@ -211,8 +221,8 @@ impl Setting {
         self.key.find(|c: char| c.is_ascii_uppercase()).map(|end| &self.key[..end])
     }
 
-    fn invalid(&self, key: &str, text: &str) -> String {
-        format!("the label {key} is {}, not {text:?}", self.kind)
+    fn invalid(&'static self, key: &str, text: &str) -> SettingError {
+        SettingError::Invalid { key: key.to_owned(), kind: &self.kind, text: text.to_owned() }
     }
 }
 

@@ -108,7 +108,7 @@ fn valid_and_hopeless_values_stay_as_they_are() {
     let mut normalised = all.clone();
     normalise(&mut normalised, Object::Service);
     assert_eq!(normalised, all);
-    let error = check_values(&labels("skep.route.old.drain=2d"), None).unwrap_err();
+    let error = check_values(&labels("skep.route.old.drain=2d"), None).unwrap_err().to_string();
     assert_eq!(error, "the label skep.route.old.drain is a duration from 0s to 1h, not \"2d\"");
     assert!(check_values(&labels("skep.route.forward-auth=sso.test/verify"), None).is_err(), "it would be a route");
     assert_eq!(check_values(&all, Some(&all)), Ok(()));
@@ -178,7 +178,7 @@ fn a_misspelt_or_misplaced_guard_is_refused() {
     ] {
         let spec = service(&format!("skep.route=a.test|{own}"), of_container);
         let error = mistakes::check_service(&spec, None).unwrap_err();
-        assert!(error.contains(right) && error.contains("open to anybody"), "{error}");
+        assert!(error.to_string().contains(right) && error.to_string().contains("open to anybody"), "{error}");
         assert_eq!(mistakes::check_service(&spec, Some(&spec)), Ok(()), "a stored service can be scaled");
     }
 }
@@ -210,7 +210,7 @@ fn an_option_does_not_become_a_second_route() {
     ] {
         let spec = service(&format!("skep.route=a.test|skep.route.{label}"), "");
         let error = mistakes::check_service(&spec, None).unwrap_err();
-        assert!(error.contains(right), "{error}");
+        assert!(error.to_string().contains(right), "{error}");
     }
 }
 

@@ -7,41 +7,51 @@ use serde_json::Value as Json;
 use super::parse::{Call, Function, Node, Operand, Pipeline};
 use super::{TemplateError, Value};
 
-/// Functions that access data outside the template. Errors are texts for the user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FunctionError {
+    #[error("{name} can only be used in templates of secrets and configs")]
+    OnlyInFiles { name: &'static str },
+    #[error("{kind} target {target} not found")]
+    NotFound { kind: &'static str, target: String },
+    #[error("{kind} {target} is not text in UTF-8")]
+    NotText { kind: &'static str, target: String },
+}
+
+/// Functions that access data outside the template.
 pub trait Functions {
     /// A variable of the container; empty if it is not set.
     ///
     /// # Errors
     /// When variables are not available in this template.
-    fn env(&self, name: &str) -> Result<String, String>;
+    fn env(&self, name: &str) -> Result<String, FunctionError>;
     /// The content of the container's secret with this target.
     ///
     /// # Errors
     /// When there is none.
-    fn secret(&self, target: &str) -> Result<String, String>;
+    fn secret(&self, target: &str) -> Result<String, FunctionError>;
     /// The content of the container's config with this target.
     ///
     /// # Errors
     /// When there is none.
-    fn config(&self, target: &str) -> Result<String, String>;
+    fn config(&self, target: &str) -> Result<String, FunctionError>;
 }
 
 /// For templates outside secrets and configs, which have none of these functions.
 #[derive(Debug, Clone, Copy)]
 pub struct NoFunctions;
 
-fn only_in_files(name: &str) -> Result<String, String> {
-    Err(format!("{name} can only be used in templates of secrets and configs"))
+fn only_in_files(name: &'static str) -> Result<String, FunctionError> {
+    Err(FunctionError::OnlyInFiles { name })
 }
 
 impl Functions for NoFunctions {
-    fn env(&self, _name: &str) -> Result<String, String> {
+    fn env(&self, _name: &str) -> Result<String, FunctionError> {
         only_in_files("env")
     }
-    fn secret(&self, _target: &str) -> Result<String, String> {
+    fn secret(&self, _target: &str) -> Result<String, FunctionError> {
         only_in_files("secret")
     }
-    fn config(&self, _target: &str) -> Result<String, String> {
+    fn config(&self, _target: &str) -> Result<String, FunctionError> {
         only_in_files("config")
     }
 }
@@ -222,6 +232,10 @@ fn apply(function: Function, arguments: &[&Value], functions: &dyn Functions) ->
         given => Err(format!("needs {count} argument{}, not {given}", if count == 1 { "" } else { "s" })),
     };
     let first = || arguments.first().copied().ok_or_else(|| "needs an argument".to_owned());
+    let outside = |call: &dyn Fn(&str) -> Result<String, FunctionError>| {
+        one(1)?;
+        call(text(0)?).map(Value::Text).map_err(|error| error.to_string())
+    };
     Ok(match function {
         Function::Index => match (first()?, arguments.len()) {
             // As in Go, a missing label is empty.
@@ -277,9 +291,9 @@ fn apply(function: Function, arguments: &[&Value], functions: &dyn Functions) ->
             };
             Value::Number(i64::try_from(len).unwrap_or(i64::MAX))
         }
-        Function::Env => one(1).and_then(|()| functions.env(text(0)?)).map(Value::Text)?,
-        Function::Secret => one(1).and_then(|()| functions.secret(text(0)?)).map(Value::Text)?,
-        Function::Config => one(1).and_then(|()| functions.config(text(0)?)).map(Value::Text)?,
+        Function::Env => outside(&|name| functions.env(name))?,
+        Function::Secret => outside(&|name| functions.secret(name))?,
+        Function::Config => outside(&|name| functions.config(name))?,
     })
 }
 

@@ -18,7 +18,7 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use eval::{Functions, NoFunctions};
+pub use eval::{FunctionError, Functions, NoFunctions};
 pub use value::Value;
 
 use eval::Budget;

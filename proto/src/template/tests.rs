@@ -36,14 +36,22 @@ fn a_single_text_is_expanded() {
 struct SampleFunctions;
 
 impl Functions for SampleFunctions {
-    fn env(&self, name: &str) -> Result<String, String> {
+    fn env(&self, name: &str) -> Result<String, FunctionError> {
         Ok(if name == "PORT" { "80".into() } else { String::new() })
     }
-    fn secret(&self, target: &str) -> Result<String, String> {
-        if target == "key" { Ok("hush".into()) } else { Err(format!("secret target {target} not found")) }
+    fn secret(&self, target: &str) -> Result<String, FunctionError> {
+        if target == "key" {
+            Ok("hush".into())
+        } else {
+            Err(FunctionError::NotFound { kind: "secret", target: target.into() })
+        }
     }
-    fn config(&self, target: &str) -> Result<String, String> {
-        if target == "/c" { Ok("open".into()) } else { Err(format!("config target {target} not found")) }
+    fn config(&self, target: &str) -> Result<String, FunctionError> {
+        if target == "/c" {
+            Ok("open".into())
+        } else {
+            Err(FunctionError::NotFound { kind: "config", target: target.into() })
+        }
     }
 }
 

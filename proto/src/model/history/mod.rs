@@ -99,20 +99,37 @@ pub struct HistoryQuery {
     pub step_seconds: u64,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum QueryError {
+    #[error("since is later than until: swap them")]
+    Reversed,
+    #[error("a tail has at most {MAX_TAIL} lines, not {tail}: use since for more")]
+    LongTail { tail: usize },
+    #[error("a step is a multiple of 5m, not {seconds}s")]
+    Step { seconds: u64 },
+    #[error("a pattern has at most {} bytes, not {bytes}", pattern::MAX_TEXT)]
+    LongPattern { bytes: usize },
+    #[error(
+        "the pattern {} is no valid regular expression ({why}): write \\ before a literal ( [ * or +",
+        crate::text::printable(.text)
+    )]
+    InvalidPattern { text: String, why: String },
+}
+
 impl HistoryQuery {
     /// Checks the query, and returns its pattern.
     ///
     /// # Errors
-    /// A text that says what to change.
-    pub fn check(&self) -> Result<Option<Pattern>, String> {
+    /// [`QueryError`].
+    pub fn check(&self) -> Result<Option<Pattern>, QueryError> {
         if self.since.zip(self.until).is_some_and(|(since, until)| until < since) {
-            return Err("since is later than until: swap them".to_owned());
+            return Err(QueryError::Reversed);
         }
         if let Some(tail) = self.tail.filter(|tail| *tail > MAX_TAIL) {
-            return Err(format!("a tail has at most {MAX_TAIL} lines, not {tail}: use since for more"));
+            return Err(QueryError::LongTail { tail });
         }
         if !self.step_seconds.is_multiple_of(LOAD_STEP_SECONDS) {
-            return Err(format!("a step is a multiple of 5m, not {}s", self.step_seconds));
+            return Err(QueryError::Step { seconds: self.step_seconds });
         }
         self.grep.as_deref().map(Pattern::new).transpose()
     }
@@ -177,9 +194,9 @@ mod tests {
     fn an_invalid_query_says_what_to_change() {
         let error = |query: HistoryQuery| query.check().unwrap_err();
         let none = HistoryQuery::default;
-        assert!(error(HistoryQuery { since: Some(2), until: Some(1), ..none() }).contains("swap"));
-        assert!(error(HistoryQuery { tail: Some(MAX_TAIL + 1), ..none() }).contains("at most 10000"));
-        assert!(error(HistoryQuery { step_seconds: 60, ..none() }).contains("multiple of 5m"));
-        assert!(error(HistoryQuery { grep: Some("a(".into()), ..none() }).contains("unclosed group"));
+        assert!(error(HistoryQuery { since: Some(2), until: Some(1), ..none() }).to_string().contains("swap"));
+        assert!(error(HistoryQuery { tail: Some(MAX_TAIL + 1), ..none() }).to_string().contains("at most 10000"));
+        assert!(error(HistoryQuery { step_seconds: 60, ..none() }).to_string().contains("multiple of 5m"));
+        assert!(error(HistoryQuery { grep: Some("a(".into()), ..none() }).to_string().contains("unclosed group"));
     }
 }

@@ -5,10 +5,10 @@ use std::sync::LazyLock;
 
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::text::printable;
+use super::QueryError;
 
 /// Bytes of a pattern.
-const MAX_TEXT: usize = 1024;
+pub(super) const MAX_TEXT: usize = 1024;
 /// Bytes of its compiled form.
 const MAX_COMPILED: usize = 2 << 20;
 
@@ -26,18 +26,17 @@ pub struct Pattern {
 
 impl Pattern {
     /// # Errors
-    /// A text that says what is wrong.
-    pub fn new(text: &str) -> Result<Self, String> {
+    /// [`QueryError`].
+    pub fn new(text: &str) -> Result<Self, QueryError> {
         if text.len() > MAX_TEXT {
-            return Err(format!("a pattern has at most {MAX_TEXT} bytes, not {}", text.len()));
+            return Err(QueryError::LongPattern { bytes: text.len() });
         }
         let built = RegexBuilder::new(text).multi_line(true).crlf(true).size_limit(MAX_COMPILED).build();
         let regex = built.map_err(|error| {
             // The lines before the last one repeat the pattern.
             let error = error.to_string();
             let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            let text = printable(text);
-            format!("the pattern {text} is no valid regular expression ({why}): write \\ before a literal ( [ * or +")
+            QueryError::InvalidPattern { text: text.to_owned(), why: why.to_owned() }
         })?;
         let turns_flags_off = |flags: &str| flags.split([':', ')']).next().is_some_and(|flags| flags.contains('-'));
         let is_anchored = text.contains("\\A") || text.contains("\\z") || text.split("(?").skip(1).any(turns_flags_off);

@@ -2,30 +2,29 @@
 
 use jiff::tz::TimeZoneDatabase;
 
-use super::{Hooks, Protection, is_reserved};
-use crate::labels::BACKUP_ZONE_LABEL;
+use super::{Hooks, LabelError, Protection, is_reserved};
+
 use crate::model::{Labels, ServiceMode, ServiceSpec};
 use crate::template::task::is_template;
 
 /// Reads the labels of a volume. The error names the invalid one.
-pub fn read(labels: &Labels) -> Result<Protection, String> {
+pub fn read(labels: &Labels) -> Result<Protection, LabelError> {
     let protection = Protection::read(labels)?;
     let zone = &protection.time_zone;
     if !zone.is_empty() && TimeZoneDatabase::bundled().get(zone).is_err() {
-        return Err(format!(
-            "the label {BACKUP_ZONE_LABEL} of a volume is a time zone like Europe/Berlin, not {zone:?}"
-        ));
+        return Err(LabelError::UnknownZone { zone: zone.clone() });
     }
     Ok(protection)
 }
 
 /// What is wrong with the labels of a service and of its volumes.
 pub fn faults(spec: &ServiceSpec) -> Vec<String> {
-    let mut faults = Vec::from_iter(Hooks::read(&spec.annotations.name, &spec.annotations.labels).err());
+    let mut faults =
+        Vec::from_iter(Hooks::read(&spec.annotations.name, &spec.annotations.labels).err().map(|why| why.to_string()));
     for mount in spec.task.containers.iter().flat_map(|container| &container.mounts) {
         let Some(options) = &mount.volume else { continue };
         let Some(key) = options.labels.keys().find(|key| is_reserved(key)) else { continue };
-        let Ok(protection) = read(&options.labels).map_err(|why| faults.push(why)) else { continue };
+        let Ok(protection) = read(&options.labels).map_err(|why| faults.push(why.to_string())) else { continue };
         let is_copied = !protection.schedule.is_empty() || protection.standbys > 0 || protection.restore_from.is_some();
         let is_local = !options.scratch && options.driver.as_ref().is_none_or(|driver| driver.options.is_empty());
         let name = &mount.source;

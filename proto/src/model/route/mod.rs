@@ -6,6 +6,7 @@
 //! | `skep.route.OPTION`, `skep.route.NAME.OPTION` | a row of [`crate::settings`], for the routes of that label |
 
 pub mod closed;
+mod error;
 pub mod filters;
 pub mod ingress;
 pub mod path;
@@ -23,6 +24,7 @@ use self::filters::Filters;
 use self::filters::forward_auth::ForwardAuth;
 use super::{Labels, ServiceSpec};
 use crate::labels::{ROUTE_LABEL, family};
+pub use error::{Expected, RouteError, RouteFault};
 pub use read::{parse_network, read, read_host};
 
 /// Routes of one service at most.
@@ -71,7 +73,7 @@ pub struct ServiceRoutes {
     /// For each of them, the name of its label: `api` for `skep.route.api`, and empty for `skep.route`.
     pub names: Vec<String>,
     /// Why the labels cannot be read. Only another release stores such labels.
-    pub fault: Option<String>,
+    pub fault: Option<Box<RouteError>>,
     /// The hosts and paths that unreadable labels name. They may have guards, so they answer 503.
     pub closed: Vec<RouteAddress>,
 }
@@ -114,7 +116,7 @@ impl ServiceRoutes {
                 let (names, served) = all.into_iter().map(|(name, route)| (name.to_owned(), route)).unzip();
                 Self { served, names, ..Self::default() }
             }
-            Err(fault) => Self { fault: Some(fault), closed: read::addresses(labels), ..Self::default() },
+            Err(fault) => Self { fault: Some(Box::new(fault)), closed: read::addresses(labels), ..Self::default() },
         }
     }
 }
@@ -219,16 +221,16 @@ pub fn secrets(labels: &Labels) -> impl Iterator<Item = &str> {
 /// What is wrong with the routes, the autoscaling and the canary of a service, whatever the cluster's state.
 ///
 /// # Errors
-/// A text that names the label, and says what to do.
-pub fn check(spec: &ServiceSpec) -> Result<(), String> {
+/// [`RouteError`].
+pub fn check(spec: &ServiceSpec) -> Result<(), RouteError> {
     if let Some(fault) = &spec.routing().fault {
-        return Err(fault.clone());
+        return Err((**fault).clone());
     }
     let routes = spec.routes();
     let own = spec.task.networks.iter().find(|network| ["host", "none"].contains(&network.target.as_str()));
     if let Some(network) = own.filter(|_| !routes.is_empty() && !spec.task.has_host_relay()) {
-        return Err(format!("a service on the network {} cannot have a route: remove the network", network.target));
+        return Err(RouteError::Network { network: network.target.clone() });
     }
     super::autoscale::check(spec, !routes.is_empty())?;
-    super::canary::check(spec, !routes.is_empty())
+    Ok(super::canary::check(spec, !routes.is_empty())?)
 }

@@ -1,12 +1,13 @@
 //! Reads routes from labels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
 
+use super::error::{Expected, RouteError, RouteFault};
 use super::filters::{self, Filters};
 use super::{MAX_ROUTES, Route, RouteAddress, TaskProtocol, Tls, path};
 use crate::labels::{self, ROUTE_LABEL, family};
@@ -19,12 +20,12 @@ const MAX_PATH: usize = 1024;
 
 /// # Errors
 /// The invalid label, and what it may be.
-pub fn read(labels: &Labels) -> Result<Vec<Route>, String> {
+pub fn read(labels: &Labels) -> Result<Vec<Route>, RouteError> {
     Ok(read_named(labels)?.into_iter().map(|(_, route)| route).collect())
 }
 
 /// The same with the name of each route's label, which is empty for `skep.route`.
-pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, String> {
+pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, RouteError> {
     let mut named: BTreeMap<&str, (Option<&str>, Vec<_>)> = BTreeMap::new();
     for (rest, value) in family(labels, ROUTE_LABEL) {
         match rest.split_once('.').or_else(|| is_option(rest, value).then_some(("", rest))) {
@@ -35,8 +36,8 @@ pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, String> 
     let (mut routes, mut addresses) = (Vec::new(), BTreeSet::new());
     for (name, (texts, options)) in named {
         let label = if name.is_empty() { ROUTE_LABEL.to_owned() } else { format!("{ROUTE_LABEL}.{name}") };
-        let texts = texts.ok_or_else(|| format!("there are options for the label {label}, which is missing"))?;
-        let invalid = |why| format!("the label {label} {why}");
+        let texts = texts.ok_or_else(|| RouteError::MissingLabel { label: label.clone() })?;
+        let invalid = |why| RouteError::Label { label: label.clone(), why };
         let filters = Filters::read(&options).map_err(invalid)?.map(Arc::new);
         for text in texts.split(',') {
             let mut route = Route { filters: filters.clone(), ..read_one(text.trim(), &options).map_err(invalid)? };
@@ -44,10 +45,10 @@ pub(super) fn read_named(labels: &Labels) -> Result<Vec<(&str, Route)>, String> 
                 route.redirect_to = url.as_str().into();
             }
             if !addresses.insert(route.address()) {
-                return Err(format!("the service has two routes for {}", route.address()));
+                return Err(RouteError::Duplicate { address: route.address() });
             }
             if addresses.len() > MAX_ROUTES {
-                return Err(format!("a service has at most {MAX_ROUTES} routes"));
+                return Err(RouteError::TooMany);
             }
             routes.push((name, route));
         }
@@ -76,38 +77,36 @@ fn is_option(name: &str, value: &str) -> bool {
         .is_some_and(|setting| !filters::is_option(setting.key) || setting.kind.parse(value).is_some() || !is_route())
 }
 
-fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, String> {
+fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, RouteFault> {
     let (url, port) = text.split_once("->").map_or((text, "80"), |(url, port)| (url.trim(), port.trim()));
     let (is_plain, url) = match url.split_once("://") {
         Some(("http", rest)) => (true, rest),
         Some(("https", rest)) => (false, rest),
-        Some((scheme, _)) => return Err(format!("is for http or https, not {scheme:?}: publish a port instead")),
+        Some((scheme, _)) => return Err(RouteFault::Scheme { scheme: scheme.to_owned() }),
         None => (false, url),
     };
     let (host, written) = url.split_at(url.find('/').unwrap_or(url.len()));
     let is_path = written.len() <= MAX_PATH && written.bytes().all(|b| b.is_ascii_graphic() && !b"?#*\\;".contains(&b));
     let whole = path::normalised(if written.is_empty() { "/" } else { written }).filter(|_| is_path);
-    let whole = whole.ok_or_else(|| format!("has the invalid path {written:?}: write a plain prefix, like /api"))?;
+    let whole = whole.ok_or_else(|| RouteFault::Path { path: written.to_owned() })?;
     let host = read_host(host).filter(|_| !url.is_empty());
-    let host =
-        host.ok_or_else(|| format!("is like shop.example.com, or shop.example.com/api -> 3000; not {text:?}"))?;
+    let host = host.ok_or_else(|| RouteFault::Host { text: text.to_owned() })?;
     let tls = if is_plain { Tls::None } else { automatic(&host) };
     let mut route = Route { tls, ..Route::new(RouteAddress { host, path: whole.into_owned(), is_exact: false }) };
     // In the order of the labels, `tls` comes before `tls-key`.
     for (option, value) in [("port", port)].iter().chain(options) {
-        let setting = settings::option(ROUTE_LABEL, option).ok_or_else(|| {
-            format!("has the unknown option {option}; these exist: {}", settings::option_names(ROUTE_LABEL))
-        })?;
-        let invalid = |what: &dyn Display| format!("has the {option} {value:?}, but that is {what}");
-        let read = setting.kind.parse(value).ok_or_else(|| invalid(&setting.kind))?;
-        set(&mut route, setting.key, read).map_err(|what| invalid(&what))?;
+        let setting = settings::option(ROUTE_LABEL, option)
+            .ok_or_else(|| RouteFault::UnknownOption { option: (*option).to_owned() })?;
+        let invalid = |what| RouteFault::Value { option: (*option).to_owned(), value: (*value).to_owned(), what };
+        let read = setting.kind.parse(value).ok_or_else(|| invalid(Expected::Type(&setting.kind)))?;
+        set(&mut route, setting.key, read).map_err(invalid)?;
     }
     if !route.is_exact {
         route.path.truncate(route.path.trim_end_matches('/').len());
     }
     match &route.tls {
-        Tls::Internal if route.host.is_empty() => Err("needs a host for its certificate".into()),
-        _ if route.weight.is_some() && route.group.is_empty() => Err("has a weight, which needs a group".into()),
+        Tls::Internal if route.host.is_empty() => Err(RouteFault::NoHost),
+        _ if route.weight.is_some() && route.group.is_empty() => Err(RouteFault::NoGroup),
         _ => Ok(route),
     }
 }
@@ -137,9 +136,9 @@ fn automatic(host: &str) -> Tls {
 }
 
 /// The error says what the value may be.
-fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), &'static str> {
+fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), Expected> {
     match (key, value) {
-        (labels::ROUTE_PORT_LABEL, Value::Number(port)) => route.port = port.try_into().map_err(|_| "a port")?,
+        (labels::ROUTE_PORT_LABEL, Value::Number(port)) => route.port = port.try_into().map_err(|_| Expected::Port)?,
         (labels::ROUTE_EXACT_LABEL, Value::Flag(is_set)) => route.is_exact = is_set,
         (labels::ROUTE_PROTOCOL_LABEL, Value::Text("http")) => route.protocol = TaskProtocol::Http,
         (labels::ROUTE_PROTOCOL_LABEL, Value::Text("h2c" | "grpc")) => route.protocol = TaskProtocol::H2c,
@@ -154,7 +153,7 @@ fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), &'static st
         }
         (labels::ROUTE_TLS_KEY_LABEL, Value::Text(secret)) => match &mut route.tls {
             Tls::Secret { key, .. } => secret.clone_into(key),
-            Tls::None | Tls::Internal | Tls::Acme => return Err("only for a secret in the option tls"),
+            Tls::None | Tls::Internal | Tls::Acme => return Err(Expected::TlsSecret),
         },
         (labels::ROUTE_REDIRECT_HTTP_LABEL, Value::Flag(is_set)) => route.redirects_http = is_set,
         (labels::ROUTE_STRIP_PATH_LABEL, Value::Flag(is_set)) => route.strips_path = is_set,
@@ -169,7 +168,7 @@ fn set(route: &mut Route, key: &str, value: Value<'_>) -> Result<(), &'static st
         (labels::ROUTE_GROUP_LABEL, Value::Text(group)) => route.group = group.into(),
         (labels::ROUTE_WEIGHT_LABEL, Value::Number(percent)) => route.weight = percent.try_into().ok(),
         _ if filters::is_option(key) => {}
-        _ => return Err("not supported"),
+        _ => return Err(Expected::Supported),
     }
     Ok(())
 }

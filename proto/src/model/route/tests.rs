@@ -53,7 +53,7 @@ fn mistakes_are_named() {
         ("=a.lan|.redirect-to=b.lan", "a URL"),
     ] {
         let error = read(&labels(text)).unwrap_err();
-        assert!(error.contains(part), "{text}: {error}");
+        assert!(error.to_string().contains(part), "{text}: {error}");
     }
 }
 

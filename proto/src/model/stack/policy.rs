@@ -12,7 +12,7 @@ use crate::labels::{
 };
 use crate::model::document::{Kind, Stored, Unreadable};
 use crate::model::kube::namespace;
-use crate::model::protection::{Protection, check};
+use crate::model::protection::{LabelError, Protection, check};
 use crate::model::{Document, Labels};
 
 /// The name of the document with the cluster's default.
@@ -62,6 +62,23 @@ impl Stored for Policy {
     const KIND: Kind = Kind::Policy;
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PolicyError {
+    #[error("{key:?} is no setting of a stack's protection")]
+    UnknownSetting { key: String },
+    #[error("the settings of a stack's protection may have {MAX_BYTES} bytes")]
+    TooLarge,
+    #[error("{}", in_terms_of_options(.0))]
+    Option(LabelError),
+}
+
+/// A policy is stored as labels of volumes, but its user writes options.
+fn in_terms_of_options(error: &LabelError) -> String {
+    OPTIONS.iter().fold(error.to_string(), |text, (option, label)| {
+        text.replace(&format!("the label {label} of a volume"), &format!("the option {option}"))
+    })
+}
+
 impl Policy {
     pub fn default_path() -> String {
         Kind::Policy.path("", DEFAULT)
@@ -87,17 +104,14 @@ impl Policy {
 
     /// # Errors
     /// The invalid option, and what it may be.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), PolicyError> {
         if let Some(key) = self.settings.keys().find(|key| OPTIONS.iter().all(|(_, label)| label != key)) {
-            return Err(format!("{key:?} is no setting of a stack's protection"));
+            return Err(PolicyError::UnknownSetting { key: key.clone() });
         }
         if self.settings.values().chain(&self.exclude).chain(&self.live).map(String::len).sum::<usize>() > MAX_BYTES {
-            return Err(format!("the settings of a stack's protection may have {MAX_BYTES} bytes"));
+            return Err(PolicyError::TooLarge);
         }
-        let as_option = |text: String, (option, label): &(&str, &str)| {
-            text.replace(&format!("the label {label} of a volume"), &format!("the option {option}"))
-        };
-        check::read(&self.labels()).map(drop).map_err(|text| OPTIONS.iter().fold(text, as_option))
+        check::read(&self.labels()).map(drop).map_err(PolicyError::Option)
     }
 
     pub fn protection(&self) -> Protection {

@@ -96,22 +96,26 @@ impl fmt::Display for Right {
     }
 }
 
-impl FromStr for Right {
-    type Err = String;
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParseRightError {
+    #[error("a right is KIND:SUBJECT, like port:8080; the kinds are {}", KINDS.map(|(word, _)| word).join(", "))]
+    UnknownKind,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Right {
+    type Err = ParseRightError;
+
+    fn from_str(text: &str) -> Result<Self, ParseRightError> {
         let read =
             |(word, kind): &(&str, RightKind)| Some(Self::new(*kind, text.strip_prefix(word)?.strip_prefix(':')?));
-        KINDS.iter().find_map(read).ok_or_else(|| {
-            format!("a right is KIND:SUBJECT, like port:8080; the kinds are {}", KINDS.map(|(word, _)| word).join(", "))
-        })
+        KINDS.iter().find_map(read).ok_or(ParseRightError::UnknownKind)
     }
 }
 
 impl TryFrom<String> for Right {
-    type Error = String;
+    type Error = ParseRightError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, ParseRightError> {
         text.parse()
     }
 }

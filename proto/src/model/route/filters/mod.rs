@@ -18,6 +18,7 @@ use self::forward_auth::ForwardAuth;
 use self::headers::Header;
 use self::rate::Rate;
 use self::template::Template;
+use super::error::{Expected, RouteFault};
 use crate::labels::{
     ROUTE_AUTH_HEADERS_LABEL, ROUTE_AUTH_SIGN_IN_LABEL, ROUTE_COMPRESS_LABEL, ROUTE_CORS_CREDENTIALS_LABEL,
     ROUTE_CORS_EXPOSE_LABEL, ROUTE_CORS_HEADERS_LABEL, ROUTE_CORS_MAX_AGE_LABEL, ROUTE_CORS_METHODS_LABEL,
@@ -99,11 +100,15 @@ pub fn is_option(key: &str) -> bool {
 
 impl Filters {
     /// `None` if no option of a route is a filter. An error continues "the label …".
-    pub(super) fn read(all: &[(&str, &str)]) -> Result<Option<Self>, String> {
+    pub(super) fn read(all: &[(&str, &str)]) -> Result<Option<Self>, RouteFault> {
         let mut options = Options(BTreeMap::new());
         for (name, text) in all {
             let Some(setting) = settings::option(ROUTE_LABEL, name).filter(|one| is_option(one.key)) else { continue };
-            let invalid = || format!("has the {name} {:?}, but that is {}", crate::text::clip(text), setting.kind);
+            let invalid = || RouteFault::Value {
+                option: (*name).to_owned(),
+                value: crate::text::clip(text).to_owned(),
+                what: Expected::Type(&setting.kind),
+            };
             setting.kind.parse(text).ok_or_else(invalid)?;
             options.0.insert(setting.key, text);
         }
@@ -113,15 +118,13 @@ impl Filters {
         let name = |key: &'static str| &key[ROUTE_LABEL.len() + 1..];
         for (key, needed) in OPTIONS.iter().filter(|(key, _)| options.0.contains_key(key)) {
             if let Some(needed) = needed.filter(|needed| !options.0.contains_key(needed)) {
-                return Err(format!("has {}, which needs {}", name(key), name(needed)));
+                return Err(RouteFault::MissingOption { option: name(key), needed: name(needed) });
             }
         }
         let has_target = all.iter().any(|(name, _)| *name == "redirect-to");
         match (has_target, options.0.contains_key(ROUTE_REDIRECT_URL_LABEL)) {
-            (true, true) => Err("has both redirect-to and redirect-url: remove one".into()),
-            (false, false) if options.0.contains_key(ROUTE_REDIRECT_STATUS_LABEL) => {
-                Err("has redirect-status, which needs redirect-to or redirect-url".into())
-            }
+            (true, true) => Err(RouteFault::TwoRedirects),
+            (false, false) if options.0.contains_key(ROUTE_REDIRECT_STATUS_LABEL) => Err(RouteFault::NoRedirect),
             _ => options.filters().map(Some),
         }
     }
@@ -162,7 +165,7 @@ impl Syntax {
 }
 
 impl<'a> Options<'a> {
-    fn filters(&self) -> Result<Filters, String> {
+    fn filters(&self) -> Result<Filters, RouteFault> {
         let forward_auth = ForwardAuth::parse(self.text(ROUTE_FORWARD_AUTH_LABEL)).map(|auth| ForwardAuth {
             headers: headers::own_names(self.text(ROUTE_AUTH_HEADERS_LABEL))
                 .unwrap_or_else(|| forward_auth::IDENTITY.map(str::to_owned).into()),
@@ -188,18 +191,18 @@ impl<'a> Options<'a> {
     }
 
     /// RFC 6797 section 6.1.
-    fn hsts(&self) -> Result<Option<String>, String> {
+    fn hsts(&self) -> Result<Option<String>, RouteFault> {
         let Some(age) = self.value(ROUTE_HSTS_LABEL).and_then(Value::duration) else { return Ok(None) };
         let rest = match (self.flag(ROUTE_HSTS_SUBDOMAINS_LABEL), self.flag(ROUTE_HSTS_PRELOAD_LABEL)) {
             (false, false) => "",
             (true, false) => "; includeSubDomains",
             (true, true) if age >= PRELOAD_AGE => "; includeSubDomains; preload",
-            (_, true) => return Err("has hsts-preload, which needs hsts-subdomains and an hsts of 1y or more".into()),
+            (_, true) => return Err(RouteFault::Preload),
         };
         Ok(Some(format!("max-age={}{rest}", age.as_secs())))
     }
 
-    fn cors(&self) -> Result<Option<Cors>, String> {
+    fn cors(&self) -> Result<Option<Cors>, RouteFault> {
         let Some(origins) = cors::origins(self.text(ROUTE_CORS_ORIGINS_LABEL)) else { return Ok(None) };
         let list = |key| headers::names(self.text(key)).unwrap_or_default().join(", ");
         let cors = Cors {
@@ -211,7 +214,7 @@ impl<'a> Options<'a> {
             max_age: self.value(ROUTE_CORS_MAX_AGE_LABEL).and_then(Value::duration).unwrap_or_default(),
         };
         if cors.has_credentials && cors.is_public() {
-            return Err("has cors-credentials for all origins, so any site could act as a user: list them".into());
+            return Err(RouteFault::PublicCredentials);
         }
         Ok(Some(cors))
     }
