@@ -8,6 +8,7 @@ use skep_backend::protection::{PartRestore, PointRun, PointWork, Repositories};
 use skep_core::volumes::protection::{backups, points, targets};
 use skep_proto::model::backup::{BackupHistory, RepositoryAccess};
 use skep_proto::model::protection::Protection;
+use skep_proto::model::schedule::ScheduleError;
 use skep_proto::model::stack::points::{REPOSITORY, Summary};
 use skep_proto::model::{ClusterVolume, SecretSpec, Timestamp};
 
@@ -30,7 +31,7 @@ impl PointWork for Control {
         targets::access(&self.parts.store.view(), target, repository).map_err(to_control_error)
     }
 
-    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, String> {
+    fn next_run(&self, history: &BackupHistory, protection: &Protection) -> Result<Option<Timestamp>, ScheduleError> {
         Ok(backups::calendar(&protection.schedule, &protection.time_zone)?
             .and_then(|calendar| backups::next_run(history, &calendar)))
     }

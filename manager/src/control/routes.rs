@@ -44,7 +44,7 @@ impl Routes for Control {
         }
         let hasten = |state: &crate::store::State, host: &str| {
             gateway::renewal::hasten(state, &host.to_ascii_lowercase(), revoke)
-                .map_err(ControlError::FailedPrecondition)
+                .map_err(ControlError::failed_precondition)
         };
         // A misspelt host changes none of the others.
         hosts.iter().try_for_each(|host| hasten(&state, host).map(drop))?;
@@ -57,7 +57,7 @@ impl Routes for Control {
     async fn retry_certificate(&self, host: &str) -> Result<(), ControlError> {
         self.change_latest(|state| {
             let retried = gateway::renewal::retry(state, &host.to_ascii_lowercase());
-            Ok(Some(Change::update(&retried.map_err(ControlError::FailedPrecondition)?)))
+            Ok(Some(Change::update(&retried.map_err(ControlError::failed_precondition)?)))
         })
         .await
     }
@@ -73,7 +73,7 @@ impl Routes for Control {
 
     async fn set_gateway(&self, settings: GatewaySettings) -> Result<(), ControlError> {
         self.change_latest(|state| {
-            gateway::check_settings(&settings, state).map_err(ControlError::InvalidArgument)?;
+            gateway::check_settings(&settings, state).map_err(ControlError::invalid_argument)?;
             let mut cluster = (**state.cluster().ok_or(ControlError::NotInSwarm)?).clone();
             cluster.gateway = Some(settings.clone());
             Ok(Some(Change::update(&cluster)))

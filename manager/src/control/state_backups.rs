@@ -63,7 +63,7 @@ impl Control {
             }
             if !request.schedule.is_empty() {
                 let schedule = if request.schedule == "never" { "" } else { &request.schedule };
-                let calendar = backups::calendar(schedule, "").map_err(ControlError::InvalidArgument)?;
+                let calendar = backups::calendar(schedule, "").map_err(ControlError::invalid_argument)?;
                 schedule.clone_into(&mut settings.schedule);
                 settings.history.scheduled_since = calendar.map_or(Timestamp(0), |_| (self.parts.clocks.cluster)());
                 settings.history.decided_at = (self.parts.clocks.cluster)();

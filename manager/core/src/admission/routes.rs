@@ -24,7 +24,7 @@ pub fn check(spec: &ServiceSpec, old: Option<&ServiceSpec>, state: &State) -> Re
     if old.is_some_and(|old| old.has_routes_of(spec)) && spec.routing().fault.is_some() {
         return Ok(());
     }
-    crate::gateway::check(spec, state).map_err(ControlError::InvalidArgument)
+    crate::gateway::check(spec, state).map_err(ControlError::invalid_argument)
 }
 
 /// Returns the services that have a route with the same host and path as a route of `spec`.

@@ -269,9 +269,9 @@ fn resolve_networks(spec: &mut ServiceSpec, state: &State) -> Result<(), Control
 /// Gives the labels their stored form, and refuses new mistakes in them.
 fn read_settings(spec: &mut ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), ControlError> {
     settings::normalise_service(spec);
-    mistakes::check_service(spec, before)
-        .and_then(|()| settings::check_values(&spec.annotations.labels, before.map(|spec| &*spec.annotations.labels)))
-        .map_err(ControlError::InvalidArgument)
+    mistakes::check_service(spec, before).map_err(ControlError::invalid_argument)?;
+    settings::check_values(&spec.annotations.labels, before.map(|spec| &*spec.annotations.labels))
+        .map_err(ControlError::invalid_argument)
 }
 
 /// The job of `service run` runs beside the original, which keeps its addresses and its container's name.

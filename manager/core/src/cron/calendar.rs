@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
 use skep_proto::model::Timestamp;
-use skep_proto::model::schedule::{Schedule, Times};
+use skep_proto::model::schedule::{Schedule, ScheduleError, Times};
 
 static ZONES: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
 
@@ -31,20 +31,16 @@ pub struct Calendar {
 impl Calendar {
     ///
     /// # Errors
-    /// A text that says which field or zone is invalid, or that no such day exists.
-    pub fn of(schedule: &Schedule) -> Result<Self, String> {
+    /// [`ScheduleError`].
+    pub fn of(schedule: &Schedule) -> Result<Self, ScheduleError> {
         let times = Times::parse(&schedule.times)?;
         let zone = match schedule.time_zone.as_str() {
             "" => TimeZone::UTC,
-            name => ZONES.get(name).map_err(|_| {
-                format!("the time zone {name:?} is not known: name one like \"Europe/Berlin\", or leave it out for UTC")
-            })?,
+            name => ZONES.get(name).map_err(|_| ScheduleError::UnknownZone { name: name.to_owned() })?,
         };
         let calendar = Self { times, zone };
         // Any start will do: a time that occurs once in the searched years occurs again.
-        calendar
-            .first_after(Timestamp(0))
-            .ok_or_else(|| format!("the schedule {:?} names a day that never comes", schedule.times))?;
+        calendar.first_after(Timestamp(0)).ok_or_else(|| ScheduleError::NeverDue { times: schedule.times.clone() })?;
         Ok(calendar)
     }
 

@@ -22,7 +22,7 @@ mod tests;
 
 use std::time::Duration;
 
-use skep_proto::model::schedule::{Concurrency, Schedule};
+use skep_proto::model::schedule::{Concurrency, Schedule, ScheduleError};
 use skep_proto::model::service::ScheduledRuns;
 use skep_proto::model::{Labels, Service, Timestamp};
 
@@ -65,8 +65,8 @@ impl Planner for Schedules {
 /// Reads the schedule of a service and its calendar; `None` for a service without a schedule.
 ///
 /// # Errors
-/// A text that says which label is invalid.
-pub fn read(labels: &Labels) -> Result<Option<(Schedule, Calendar)>, String> {
+/// [`ScheduleError`].
+pub fn read(labels: &Labels) -> Result<Option<(Schedule, Calendar)>, ScheduleError> {
     let Some(schedule) = Schedule::read(labels)? else { return Ok(None) };
     let calendar = Calendar::of(&schedule)?;
     Ok(Some((schedule, calendar)))

@@ -1,6 +1,7 @@
 //! The managers' part of the gateway: what nodes are sent for it, and when its hosts need certificates.
 
 pub mod dns;
+mod error;
 pub mod orders;
 pub mod pem;
 pub mod renewal;
@@ -15,28 +16,30 @@ use std::sync::Arc;
 use skep_proto::labels::DOCUMENT_LABEL;
 use skep_proto::model::constraint;
 use skep_proto::model::feature::Feature;
-use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
+use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::{self, Route, Tls};
 use skep_proto::model::{Node, ServiceSpec, autoscale, canary::CanaryRules};
 
+pub use self::error::GatewayError;
+pub use self::secrets::SecretError;
 use self::secrets::{MAX_SECRET, Secrets};
 use crate::store::State;
 
 /// Checks what the routes, the autoscaling and the canary of a service need from the cluster.
 ///
 /// # Errors
-/// A text that says what to do.
-pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
+/// [`GatewayError`].
+pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), GatewayError> {
     route::check(spec)?;
     let labels = &spec.annotations.labels;
     if spec.has_routes() || autoscale::has_any(labels) || CanaryRules::of(spec).is_some() {
         check_managers(state)?;
     }
     if autoscale::Autoscale::of(spec).is_some_and(|wanted| wanted.is_together) && !state.supports(Feature::Previews) {
-        return Err("a manager runs a release in which services cannot sleep together: upgrade it first".into());
+        return Err(GatewayError::TogetherUnsupported);
     }
     if spec.has_routes() && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
-        return Err("routes need the routing mesh, whose ingress network was removed: create one".into());
+        return Err(GatewayError::NoIngress);
     }
     check_filters_version(spec, state)?;
     // Routes of Kubernetes workloads are not checked: their planner does not choose their Secrets, and a faulty route
@@ -47,57 +50,48 @@ pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), String> {
     let lacks_dns =
         |route: &&Route| route.needs_dns() && state.gateway().dns_for(&route.host).is_none() && is_new(route);
     if let Some(route) = checked.iter().find(lacks_dns) {
-        return Err(explain_missing_dns(&route.host));
+        return Err(GatewayError::NoDns { host: route.host.clone() });
     }
     let mut secrets = Secrets::new(state);
-    checked.iter().try_for_each(|route| secrets.check_certificate(&route.tls).and(secrets.check_users(route)))
+    Ok(checked.iter().try_for_each(|route| secrets.check_certificate(&route.tls).and(secrets.check_users(route)))?)
 }
 
 /// # Errors
-/// A text that names the setting.
-pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), String> {
+/// [`GatewayError`].
+pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), GatewayError> {
     check_managers(state)?;
     let GatewaySettings {
         http_port, https_port, nodes, trusted_proxies, acme_directory, acme_email, acme_root, ..
     } = settings;
-    nodes.iter().try_for_each(|text| constraint::parse(text).map(drop)).map_err(|error| error.to_string())?;
+    nodes.iter().try_for_each(|text| constraint::parse(text).map(drop))?;
     settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
     check_domain(&settings.domain, state)?;
     way_in::check(settings, state)?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());
     Err(match () {
-        () if *http_port == 0 || *https_port == 0 || http_port == https_port => {
-            "the gateway needs two different ports from 1 to 65535"
-        }
-        () if settings.proxy_protocol && trusted_proxies.is_empty() => {
-            "only trusted proxies may use the PROXY protocol: name them with --trusted-proxy"
-        }
-        () if nodes.len().max(trusted_proxies.len()) > 1000 => "at most 1000 constraints and proxies are allowed",
-        () if !acme_directory.starts_with("https://") || !is_word(acme_directory) => {
-            "the ACME directory is an https URL"
-        }
-        () if !(is_word(acme_email) && (acme_email.is_empty() || acme_email.contains('@'))) => {
-            "the e-mail address is like ops@example.com"
-        }
-        () if !is_word(&settings.acme_profile) => "the ACME profile is one word, like tlsserver",
+        () if *http_port == 0 || *https_port == 0 || http_port == https_port => GatewayError::Ports,
+        () if settings.proxy_protocol && trusted_proxies.is_empty() => GatewayError::NoTrustedProxy,
+        () if nodes.len().max(trusted_proxies.len()) > 1000 => GatewayError::TooMany,
+        () if !acme_directory.starts_with("https://") || !is_word(acme_directory) => GatewayError::AcmeDirectory,
+        () if !(is_word(acme_email) && (acme_email.is_empty() || acme_email.contains('@'))) => GatewayError::AcmeEmail,
+        () if !is_word(&settings.acme_profile) => GatewayError::AcmeProfile,
         () if acme_root.len() > MAX_SECRET || !(acme_root.is_empty() || pem::validity(acme_root).is_some()) => {
-            "the ACME root is a certificate in the format PEM"
+            GatewayError::AcmeRoot
         }
         () => return Ok(()),
-    }
-    .into())
+    })
 }
 
-fn check_domain(domain: &str, state: &State) -> Result<(), String> {
+fn check_domain(domain: &str, state: &State) -> Result<(), GatewayError> {
     if domain.is_empty() {
         return Ok(());
     }
     if !state.supports(skep_proto::model::feature::Feature::BaseDomain) {
-        return Err("a manager runs a release without a base domain: upgrade it first".into());
+        return Err(GatewayError::DomainUnsupported);
     }
     match skep_proto::model::route::read_host(domain) {
         Some(host) if host == domain && !host.starts_with('*') && host.parse::<std::net::IpAddr>().is_err() => Ok(()),
-        Some(_) | None => Err(format!("--domain is a name in lower case like apps.example.com, not {domain:?}")),
+        Some(_) | None => Err(GatewayError::Domain { domain: domain.to_owned() }),
     }
 }
 
@@ -109,7 +103,7 @@ pub fn source(state: &State, host: &str) -> Tls {
 
 /// A node with an earlier version of skep runs no gateway while any route has options that it lacks
 /// ([`orders::settings`]). So the first route with these options is refused if it would stop a gateway.
-fn check_filters_version(spec: &ServiceSpec, state: &State) -> Result<(), String> {
+fn check_filters_version(spec: &ServiceSpec, state: &State) -> Result<(), GatewayError> {
     let Some(route) = spec.routes().iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
     if state.services().named(&spec.annotations.name).is_some_and(|stored| stored.routes() == spec.routes()) {
         return Ok(());
@@ -118,16 +112,10 @@ fn check_filters_version(spec: &ServiceSpec, state: &State) -> Result<(), String
     let serving = state.nodes().values().filter(is_earlier).filter(|node| orders::is_chosen(state, node));
     let serving = serving.filter(|_| !orders::needs_filters_version(state));
     state.managers().filter(is_earlier).chain(serving).next().map_or(Ok(()), |node| {
-        Err(format!(
-            "the route {} has an option or a wildcard certificate that the release on node {} lacks: upgrade the node \
-             first",
-            route.address(),
-            node.description.hostname
-        ))
+        Err(GatewayError::FiltersUnsupported { route: route.address(), node: node.description.hostname.clone() })
     })
 }
 
-fn check_managers(state: &State) -> Result<(), String> {
-    let text = "a manager runs a release without routes, autoscaling and canaries: upgrade all managers first";
-    if !state.supports(Feature::Gateway) { Err(text.into()) } else { Ok(()) }
+fn check_managers(state: &State) -> Result<(), GatewayError> {
+    if !state.supports(Feature::Gateway) { Err(GatewayError::RoutesUnsupported) } else { Ok(()) }
 }

@@ -25,11 +25,23 @@ pub fn covers(text: &str, host: &str) -> bool {
     leaf.is_some_and(|leaf| rustls::client::verify_server_name(&leaf, &name).is_ok())
 }
 
-pub fn check_pair(chain: &str, key: &str) -> Result<(), &'static str> {
-    let chain = pem::certificates(chain).map_err(|_| "it has no certificate in the format PEM")?;
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PairError {
+    #[error("it has no certificate in the format PEM")]
+    NoCertificate,
+    #[error("it has no private key without a password; append one, or name a secret in tls-key")]
+    NoKey,
+    #[error("its key is not RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")]
+    KeyType,
+    #[error("the key does not belong to its first certificate")]
+    Mismatch,
+}
+
+pub fn check_pair(chain: &str, key: &str) -> Result<(), PairError> {
+    let chain = pem::certificates(chain).map_err(|_| PairError::NoCertificate)?;
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
-    let key = key.map_err(|_| "it has no private key without a password; append one, or name a secret in tls-key")?;
+    let key = key.map_err(|_| PairError::NoKey)?;
     let key = rustls::crypto::ring::sign::any_supported_type(&key);
-    let key = key.map_err(|_| "its key is not RSA with 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")?;
-    CertifiedKey::new(chain, key).keys_match().map_err(|_| "the key does not belong to its first certificate")
+    let key = key.map_err(|_| PairError::KeyType)?;
+    CertifiedKey::new(chain, key).keys_match().map_err(|_| PairError::Mismatch)
 }

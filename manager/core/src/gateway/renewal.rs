@@ -3,6 +3,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use skep_key_formats::pem::PemError;
+
 use sha2::{Digest, Sha256};
 use skep_proto::model::certificate::AuthorityError;
 use skep_proto::model::certificate::{CertificateRecord, OrderFailure};
@@ -94,27 +96,41 @@ pub fn next(state: &State, host: &str, now: Timestamp) -> Step {
     }
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RenewalError {
+    #[error("no order of a certificate for {host} has failed: `skep route ls` shows the certificates")]
+    NoFailedOrder { host: String },
+    #[error("the authority limits orders for {host}: skep tries again in {minutes} minutes")]
+    Limited { host: String, minutes: u64 },
+    #[error("the cluster has issued or ordered no certificate for {host}: see `skep route ls`")]
+    NoCertificate { host: String },
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
+    #[error(transparent)]
+    Pem(#[from] PemError),
+}
+
 /// The host's record, without the pause after its failed order. A pause that the authority has asked for stays.
-pub fn retry(state: &State, host: &str) -> Result<Document, String> {
-    let none = || format!("no order of a certificate for {host} has failed: `skep route ls` shows the certificates");
+pub fn retry(state: &State, host: &str) -> Result<Document, RenewalError> {
+    let none = || RenewalError::NoFailedOrder { host: host.to_owned() };
     let stored = state.documents().named(&Kind::Certificate.path("", host)).ok_or_else(none)?;
-    let mut record: CertificateRecord = stored.read().map_err(|error| error.to_string())?;
+    let mut record: CertificateRecord = stored.read()?;
     let failure = record.failure.as_mut().ok_or_else(none)?;
     if failure.is_limited && state.now() < failure.retry_at {
         let minutes = failure.retry_at.since(state.now()).as_secs().div_ceil(60);
-        return Err(format!("the authority limits orders for {host}: skep tries again in {minutes} minutes"));
+        return Err(RenewalError::Limited { host: host.to_owned(), minutes });
     }
     failure.retry_at = Timestamp(0);
     Ok(Document { content: record.content(), ..(**stored).clone() })
 }
 
 /// The host's record with its renewal due. The present certificate is served until the next one is issued.
-pub fn hasten(state: &State, host: &str, revoke: bool) -> Result<Document, String> {
-    let none = || format!("the cluster has issued or ordered no certificate for {host}: see `skep route ls`");
+pub fn hasten(state: &State, host: &str, revoke: bool) -> Result<Document, RenewalError> {
+    let none = || RenewalError::NoCertificate { host: host.to_owned() };
     let stored = state.documents().named(&Kind::Certificate.path("", host)).ok_or_else(none)?;
-    let mut record: CertificateRecord = stored.read().map_err(|error| error.to_string())?;
+    let mut record: CertificateRecord = stored.read()?;
     if revoke && record.issuer.starts_with("https://") {
-        let chain = skep_key_formats::pem::certificates(&record.pem.0).map_err(|error| error.to_string())?;
+        let chain = skep_key_formats::pem::certificates(&record.pem.0)?;
         record.leaked.push(skep_key_formats::pem::encode_certificates(&chain));
         record.leaked.dedup();
     }

@@ -31,7 +31,12 @@ pub fn routes(state: &State, mut traffic: BTreeMap<(ServiceId, String), RouteTra
             port: route.port,
             tasks: running.into(),
             certificate: certificates.entry(&route.host).or_insert_with(status).clone(),
-            problem: secrets.check_users(route).err().or_else(|| lacks_authenticator(state, route)).unwrap_or_default(),
+            problem: secrets
+                .check_users(route)
+                .err()
+                .map(|error| error.to_string())
+                .or_else(|| lacks_authenticator(state, route))
+                .unwrap_or_default(),
             traffic: traffic.remove(&(service.id, route.address())).unwrap_or_default(),
             way_in: super::way_in::describe(state, &route.host),
         });
@@ -88,7 +93,7 @@ fn certificate(state: &State, host: &str, secrets: &mut Secrets<'_>) -> Option<C
         Tls::Secret { chain, .. } => {
             let text = secrets::read(state, chain).unwrap_or_default();
             let is_foreign = || (!pem::covers(&text, host)).then(|| format!("the secret {chain} is for another host"));
-            let error = secrets.check_certificate(&tls).err().or_else(is_foreign);
+            let error = secrets.check_certificate(&tls).err().map(|error| error.to_string()).or_else(is_foreign);
             ("secret", (pem::validity(&text).map(|(_, end)| end), error))
         }
     };

@@ -145,8 +145,8 @@ fn failures_stay_within_the_authoritys_limit_and_say_where_the_name_resolves() {
 fn a_certificate_needs_its_own_key() {
     let ((chain, key), (_, other)) = (certificate(), certificate());
     assert_eq!(pem::check_pair(&(key.clone() + &chain), &(chain.clone() + &key)), Ok(()));
-    assert!(pem::check_pair(&chain, &other).unwrap_err().contains("does not belong"));
-    assert!(pem::check_pair(&chain, &chain).unwrap_err().contains("no private key"));
+    assert!(pem::check_pair(&chain, &other).unwrap_err().to_string().contains("does not belong"));
+    assert!(pem::check_pair(&chain, &chain).unwrap_err().to_string().contains("no private key"));
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn no_gateway_of_an_earlier_release_gets_a_route_that_it_would_misread() {
     let guarded = with_label(&world, id, key, url);
     assert_eq!(check(&guarded, &world.view()), Ok(()));
     world.add_node("old", |node| node.description.cluster_version = Feature::RouteFilters.version() - 1);
-    assert!(check(&guarded, &world.view()).unwrap_err().contains("the release on node old lacks"));
+    assert!(check(&guarded, &world.view()).unwrap_err().to_string().contains("the release on node old lacks"));
 
     let runs = |world: &World, name: &str| {
         let state = world.view();
@@ -231,7 +231,7 @@ fn a_wildcard_needs_a_provider_for_its_zone() {
     let mut world = world();
     let id = world.add_site("shop", "");
     let accepts = |world: &World, route| check(&with_label(world, id, "skep.route", route), &world.view());
-    assert!(accepts(&world, "*.example.com").unwrap_err().contains("--dns-provider"));
+    assert!(accepts(&world, "*.example.com").unwrap_err().to_string().contains("--dns-provider"));
     let dns = DnsSettings { provider: "command:/hook".into(), zones: vec!["example.com".into()], ..Default::default() };
     let with = |dns| GatewaySettings { dns: Some(dns), ..GatewaySettings::default() };
     for (wrong, part) in [
@@ -239,7 +239,7 @@ fn a_wildcard_needs_a_provider_for_its_zone() {
         (DnsSettings { provider: "cloudflare".into(), ..dns.clone() }, "--dns-secret"),
         (DnsSettings { secret: "key".into(), ..dns.clone() }, "secret not found: key"),
     ] {
-        assert!(check_settings(&with(wrong), &world.view()).unwrap_err().contains(part), "{part}");
+        assert!(check_settings(&with(wrong), &world.view()).unwrap_err().to_string().contains(part), "{part}");
     }
     let settings = with(dns);
     assert_eq!(check_settings(&settings, &world.view()), Ok(()));

@@ -9,6 +9,7 @@ use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::way_in::{FloatingAddress, HostRecords, Obstacle, WayIn};
 
+use super::GatewayError;
 use crate::store::State;
 
 /// Whether the leader manages DNS records or a floating address. A restored cluster does not, because it may be a
@@ -20,27 +21,27 @@ pub fn is_active(state: &State) -> bool {
 }
 
 /// # Errors
-/// A text that names the setting.
-pub fn check(settings: &GatewaySettings, state: &State) -> Result<(), String> {
+/// [`GatewayError`].
+pub fn check(settings: &GatewaySettings, state: &State) -> Result<(), GatewayError> {
     if (settings.records.is_some() || settings.floating.is_some()) && !state.supports(Feature::WayIn) {
-        return Err("a manager runs a release without DNS records and floating addresses: upgrade it first".into());
+        return Err(GatewayError::WayInUnsupported);
     }
     if settings.records.is_some() && settings.dns.is_none() {
-        return Err("--dns-records needs --dns-provider and --dns-zone".into());
+        return Err(GatewayError::RecordsWithoutDns);
     }
     if settings.records.is_some_and(|records| !(1..=3600).contains(&records.ttl_seconds)) {
-        return Err("--dns-ttl is from 1s to 1h".into());
+        return Err(GatewayError::DnsTtl);
     }
     let Some(FloatingAddress { address, command }) = &settings.floating else { return Ok(()) };
     if !is_unicast(*address) {
-        return Err(format!("{address} cannot be a floating address: choose a free one of the nodes' network"));
+        return Err(GatewayError::NotUnicast { address: *address });
     }
     let has_it = |node: &Node| node.address == Some(*address) || node.description.data_path.contains(address);
     if let Some(node) = state.nodes().values().find(|node| has_it(node)) {
-        return Err(format!("{address} is the address of node {}: choose a free one", node.description.hostname));
+        return Err(GatewayError::AddressOfNode { address: *address, node: node.description.hostname.clone() });
     }
     if !(command.is_empty() || command.starts_with('/')) || command.len() > 1000 || command.contains(char::is_control) {
-        return Err("--floating-command is the absolute path of a program on each node".into());
+        return Err(GatewayError::FloatingCommand);
     }
     Ok(())
 }

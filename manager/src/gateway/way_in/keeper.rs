@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
-use skep_backend::way_in::{Records, WayInClient, Zone, wildcards};
+use skep_backend::way_in::{DnsError, Records, WayInClient, Zone, wildcards};
 use skep_proto::model::dns_provider::DnsProvider;
 use skep_proto::model::document::Kind;
 use skep_proto::model::gateway::{DnsSettings, GatewaySettings};
@@ -100,7 +100,8 @@ impl Keeper {
         if candidate.probed.is_empty() {
             return Err("the node has no address".into());
         }
-        select_ok(candidate.probed.iter().map(|address| self.client.probe(*address, settings))).await.map(drop)
+        let probes = candidate.probed.iter().map(|address| self.client.probe(*address, settings));
+        select_ok(probes).await.map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns when to look at the host again.
@@ -127,14 +128,17 @@ impl Keeper {
         // The attempt may change the records, and the earlier goal may return.
         self.pauses().remove(host);
         let cluster = state.cluster()?.id.to_string();
-        let failed = |error: String| Obstacle::Provider { error: clip(&error).to_owned(), since: now };
+        let failed = |error: &dyn std::fmt::Display| Obstacle::Provider {
+            error: clip(&error.to_string()).to_owned(),
+            since: now,
+        };
         let attempt = async {
-            let secret = skep_core::gateway::dns::secret(dns, state).map_err(failed)?;
-            let provider = DnsProvider::parse(&dns.provider).map_err(|why| failed(why.into()))?;
+            let secret = skep_core::gateway::dns::secret(dns, state).map_err(|error| failed(&error))?;
+            let provider = DnsProvider::parse(&dns.provider).map_err(|error| failed(&error))?;
             let zone = Zone { name: zone, provider, secret: &secret };
-            let found = self.look_up(&zone, host).await.map_err(failed)?;
+            let found = self.look_up(&zone, host).await.map_err(|error| failed(&error))?;
             if let Some(update) = records::plan(&cluster, &goal, &stored, &found)? {
-                self.client.write(&zone, host, &update).await.map_err(failed)?;
+                self.client.write(&zone, host, &update).await.map_err(|error| failed(&error))?;
                 tracing::info!(host, addresses = ?update.addresses, former = ?found.addresses, "DNS records were set");
             }
             Ok(())
@@ -154,7 +158,7 @@ impl Keeper {
     }
 
     /// A host below a foreign wildcard leads somewhere already, so it is foreign too.
-    async fn look_up(&self, zone: &Zone<'_>, host: &str) -> Result<Records, String> {
+    async fn look_up(&self, zone: &Zone<'_>, host: &str) -> Result<Records, DnsError> {
         let mut found = self.client.read(zone, host).await?;
         for wildcard in wildcards(host, zone.name) {
             if found == Records::default() {

@@ -47,7 +47,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), ControlError> {
     pods::check(&spec.task)?;
     check_resources(spec)?;
     check_ports(spec)?;
-    spec.check_task_network().map_err(ControlError::InvalidArgument)?;
+    spec.check_task_network().map_err(ControlError::invalid_argument)?;
     for expression in &spec.task.placement.constraints {
         constraint::parse(expression).map_err(|error| ControlError::InvalidArgument(error.to_string()))?;
     }
@@ -77,7 +77,7 @@ fn check_labels(spec: &ServiceSpec) -> Result<(), ControlError> {
         return Err(ControlError::InvalidArgument(message));
     }
     crate::volumes::protection::labels::check(spec).map_err(ControlError::InvalidArgument)?;
-    let scheduled = cron::read(labels).map_err(ControlError::InvalidArgument)?;
+    let scheduled = cron::read(labels).map_err(ControlError::invalid_argument)?;
     if scheduled.is_some() && !spec.mode.is_job() {
         let message =
             format!("a schedule is for jobs: the label {SCHEDULE_LABEL} needs the mode replicated-job or global-job");

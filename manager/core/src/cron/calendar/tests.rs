@@ -5,7 +5,7 @@ use skep_proto::model::schedule::Concurrency;
 
 use super::*;
 
-fn calendar(times: &str, zone: &str) -> Result<Calendar, String> {
+fn calendar(times: &str, zone: &str) -> Result<Calendar, ScheduleError> {
     Calendar::of(&Schedule {
         times: times.into(),
         time_zone: zone.into(),
@@ -58,7 +58,7 @@ fn impossible_days_and_unknown_values_are_refused() {
         ("0 0 * *", "", "five fields"),
     ] {
         let said = calendar(times, zone).unwrap_err();
-        assert!(said.contains(reason), "{said}");
+        assert!(said.to_string().contains(reason), "{said}");
     }
 }
 

@@ -6,7 +6,7 @@ use rand::RngCore;
 use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, Moment, VERIFIED_PARTS, Verification};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::{Hooks, Protection};
-use skep_proto::model::schedule::{Concurrency, Schedule};
+use skep_proto::model::schedule::{Concurrency, Schedule, ScheduleError};
 use skep_proto::model::transfer::{TransferReport, TransferStage};
 use skep_proto::model::{ClusterVolume, Service, Timestamp};
 use skep_proto::text::clip;
@@ -27,8 +27,8 @@ const RETRY: Duration = Duration::from_secs(300);
 /// Parses a backup schedule. Returns `None` if the schedule is empty.
 ///
 /// # Errors
-/// A text that says what is invalid.
-pub fn calendar(schedule: &str, time_zone: &str) -> Result<Option<Calendar>, String> {
+/// [`ScheduleError`].
+pub fn calendar(schedule: &str, time_zone: &str) -> Result<Option<Calendar>, ScheduleError> {
     let (times, time_zone) = (schedule.to_owned(), time_zone.to_owned());
     let whole = Schedule { times, time_zone, concurrency: Concurrency::Forbid, deadline: None, is_suspended: false };
     (!schedule.is_empty()).then(|| Calendar::of(&whole)).transpose()

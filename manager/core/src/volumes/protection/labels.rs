@@ -29,8 +29,8 @@ pub fn check(spec: &ServiceSpec) -> Result<(), String> {
 
 /// Reads the protection from labels. Also refuses a schedule whose day does not exist.
 fn read(labels: &Labels) -> Result<Protection, String> {
-    let protection = protection::check::read(labels)?;
-    backups::calendar(&protection.schedule, &protection.time_zone)?;
+    let protection = protection::check::read(labels).map_err(|error| error.to_string())?;
+    backups::calendar(&protection.schedule, &protection.time_zone).map_err(|error| error.to_string())?;
     Ok(protection)
 }
 

@@ -102,7 +102,8 @@ pub fn describe(
             Place::Folder(NodeFolder { node: node.id, hostname: node.description.hostname.clone(), path: path.into() })
         }
         None => {
-            let mut bucket = Bucket::parse(&new.url, &new.endpoint, &new.region).map_err(ProtectionError::Invalid)?;
+            let mut bucket = Bucket::parse(&new.url, &new.endpoint, &new.region)
+                .map_err(|error| ProtectionError::Invalid(error.to_string()))?;
             if keys.len() > 16 << 10 || new.certificates.len() > MAX_CERTIFICATE_BYTES || new.endpoint.len() > 1024 {
                 return Err(invalid(
                     "the keys may have at most 16 KiB, the certificates 32 KiB, and the endpoint 1 KiB",
