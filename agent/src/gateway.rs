@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_backend::gateway::ProcessError;
 use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::traffic::{INTERVAL, RouteUsage, TaskUsage, Usage};
 use skep_proto::model::view::NetworkView;
@@ -27,8 +28,8 @@ pub trait Gateway: Send + 'static {
     /// Starts, changes or stops it. On return no request begins on a task that `view` does not offer.
     ///
     /// # Errors
-    /// A text for the operator.
-    async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), String>;
+    /// [`ProcessError`].
+    async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError>;
 
     /// Tasks that are no longer offered, and have requests in flight.
     fn busy(&self) -> Vec<TaskId>;
@@ -84,7 +85,7 @@ impl Keeper {
     /// Returns when to try again.
     async fn apply(&mut self, orders: &GatewayOrders) -> Option<Instant> {
         let view = self.desired.view();
-        let error = self.gateway.apply(&orders.with_backends(&view), &view).await.err();
+        let error = self.gateway.apply(&orders.with_backends(&view), &view).await.err().map(|error| error.to_string());
         let text = error.as_deref().unwrap_or_default();
         let is_new = self
             .describe

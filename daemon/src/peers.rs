@@ -23,7 +23,7 @@ use skep_proto::model::NodeId;
 use skep_proto::model::transfer::TransferPeer;
 use skep_rpc::peers::content_server::ContentServer;
 use skep_rpc::peers::transfers_server::TransfersServer;
-use skep_volumes::node as volumes;
+use skep_volumes::node::{self as volumes, PeerError};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
@@ -51,10 +51,10 @@ pub struct Peers {
 }
 
 impl volumes::Peers for Peers {
-    fn channel(&self, peer: TransferPeer) -> Result<Channel, String> {
+    fn channel(&self, peer: TransferPeer) -> Result<Channel, PeerError> {
         let address = node_addresses(self.network.layer().infra(), peer.index).map(|node| node.wireguard);
         let found = self.managers.connector().zip(address);
-        let (connector, address) = found.ok_or("the other node has no address on the WireGuard link")?;
+        let (connector, address) = found.ok_or(PeerError::NoAddress)?;
         Ok(connector.channel(SocketAddr::from((address, PEERS_PORT)), Expect::Node(peer.node)))
     }
 

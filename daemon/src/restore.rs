@@ -40,8 +40,7 @@ impl StateRepository {
                 !target.url.starts_with("node://"),
                 "copy the node's folder to this machine, and give its path"
             );
-            let mut bucket =
-                Bucket::parse(&target.url, &target.endpoint, &target.region).map_err(anyhow::Error::msg)?;
+            let mut bucket = Bucket::parse(&target.url, &target.endpoint, &target.region)?;
             bucket.set_keys(&target.keys.0).map_err(|why| anyhow::anyhow!("{why}: give them with --keys-file"))?;
             Storage::S3(Bucket { certificates: target.certificates.clone(), ..bucket })
         } else {

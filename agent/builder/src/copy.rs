@@ -172,7 +172,7 @@ impl Build<'_> {
         let mut text = heredoc.text();
         if heredoc.is_expanded {
             let expanded = self.expander.text(&text, &|name: &str| state.value(name));
-            text = expanded.map_err(|text| BuildError::new(BuildErrorKind::Invalid, text))?;
+            text = expanded.map_err(invalid)?;
         }
         if heredoc.name.contains('/') || matches!(heredoc.name.as_str(), "." | "..") {
             let text = format!("{:?} cannot be the name of a file", heredoc.name);

@@ -6,8 +6,8 @@ use skep_backend::build::{BuildError, BuildErrorKind as Kind};
 use skep_engine::images::ImageError;
 use skep_proto::chain;
 
-pub fn invalid(text: impl Into<String>) -> BuildError {
-    BuildError::new(Kind::Invalid, text)
+pub fn invalid(text: impl ToString) -> BuildError {
+    BuildError::new(Kind::Invalid, text.to_string())
 }
 
 pub fn image(error: ImageError) -> BuildError {

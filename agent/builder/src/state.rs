@@ -103,7 +103,7 @@ impl State {
 
     /// Begins a stage with the result of another one. The copy is paid from the build's budget.
     pub fn next_stage(&self, expander: &Expander) -> Result<Self, String> {
-        expander.spend(self.size)?;
+        expander.spend(self.size).map_err(|error| error.to_string())?;
         Ok(Self { has_command: false, ..self.clone() })
     }
 
@@ -166,7 +166,9 @@ impl State {
     pub fn apply(&mut self, kind: &Kind, expander: &Expander, given: &Given<'_>) -> Result<Option<String>, String> {
         // All values of one instruction see the variables from before it.
         let before = &self.env;
-        let expand = |text: &str| expander.word(text, &|name: &str| before.get(name).map(str::to_owned));
+        let expand = |text: &str| {
+            expander.word(text, &|name: &str| before.get(name).map(str::to_owned)).map_err(|error| error.to_string())
+        };
         let pairs = |pairs: &[(String, String)]| -> Result<Vec<(String, String)>, String> {
             pairs.iter().map(|(name, value)| Ok((expand(name)?, expand(value)?))).collect()
         };
@@ -212,8 +214,9 @@ impl State {
                 // Their order means nothing, and must not change the image.
                 ports.sort_unstable();
                 for text in &ports {
-                    let ExposedPorts { protocol, numbers } = text.parse()?;
-                    expander.spend(numbers.len() * 16)?;
+                    let ExposedPorts { protocol, numbers } =
+                        text.parse::<ExposedPorts>().map_err(|error| error.to_string())?;
+                    expander.spend(numbers.len() * 16).map_err(|error| error.to_string())?;
                     self.size += numbers.len() * 4;
                     config.exposed.extend(numbers.map(|number| (protocol, number)));
                 }
@@ -270,12 +273,14 @@ impl State {
     ) -> Result<String, String> {
         let value = match (given.client.get(name), default) {
             (Some(value), _) => Some(value.clone()),
-            (None, Some(default)) => Some(expander.word(default, &|name: &str| self.value(name))?),
+            (None, Some(default)) => {
+                Some(expander.word(default, &|name: &str| self.value(name)).map_err(|error| error.to_string())?)
+            }
             (None, None) => given.global.get(name).cloned(),
         };
         self.arguments.set(name, "");
         let Some(value) = value else { return Ok(name.to_owned()) };
-        expander.spend(value.len())?;
+        expander.spend(value.len()).map_err(|error| error.to_string())?;
         self.env.set(name, &value);
         Ok(format!("{name}={value}"))
     }

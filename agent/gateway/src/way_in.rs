@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_backend::way_in::{DnsError, ProbeError};
 use skep_backend::way_in::{Records, Update, WayInClient, Zone};
 use skep_proto::model::gateway::GatewaySettings;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,23 +24,23 @@ pub struct Client(Cloudflare);
 
 #[async_trait]
 impl WayInClient for Client {
-    async fn probe(&self, address: IpAddr, settings: &GatewaySettings) -> Result<(), String> {
+    async fn probe(&self, address: IpAddr, settings: &GatewaySettings) -> Result<(), ProbeError> {
         let address = SocketAddr::new(address, settings.http_port);
         let answer = timeout(PROBE_TIMEOUT, ask(address, settings)).await.unwrap_or_else(|late| Err(late.into()));
-        answer.map_err(|error| format!("{address}: {error}"))
+        answer.map_err(|error| ProbeError::NotReady { address, error })
     }
 
-    async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, String> {
+    async fn read(&self, zone: &Zone<'_>, name: &str) -> Result<Records, DnsError> {
         in_time(addresses::read(&self.0, zone, name)).await
     }
 
-    async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
+    async fn write(&self, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), DnsError> {
         in_time(addresses::write(&self.0, zone, name, update)).await
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    let late = |_| format!("the DNS provider has not finished in {} s", PROVIDER_TIMEOUT.as_secs());
+async fn in_time<T>(call: impl Future<Output = Result<T, DnsError>>) -> Result<T, DnsError> {
+    let late = |_| DnsError::Timeout { seconds: PROVIDER_TIMEOUT.as_secs() };
     timeout(PROVIDER_TIMEOUT, call).await.map_err(late)?
 }
 

@@ -16,7 +16,10 @@ impl Runner {
     /// [`RunError`]. Volumes that were made for this container alone are removed again.
     #[boxed]
     pub async fn create(&self, mut config: ContainerConfig, image: &ImageRef) -> Result<Vec<String>, RunError> {
-        config.spec.check_etc_texts(&config.isolation.domainname).map_err(RunError::Invalid)?;
+        config
+            .spec
+            .check_etc_texts(&config.isolation.domainname)
+            .map_err(|error| RunError::Invalid(error.to_string()))?;
         let asked = config.isolation.host_cgroups;
         self.defaults.apply(&mut config.spec, &mut config.isolation);
         if config.privileged {

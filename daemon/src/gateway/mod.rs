@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use skep_agent::gateway::Gateway;
+use skep_backend::gateway::ProcessError;
 use skep_engine::history::History;
 use skep_engine::runtime::detached_cgroup;
 use skep_gateway::client::Client;
@@ -78,7 +79,7 @@ impl NodeGateway {
 
 #[async_trait]
 impl Gateway for NodeGateway {
-    async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), String> {
+    async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let applied = self.client.apply(orders, view).await;
         // A port that another program has is not opened for it.
         let ports =

@@ -35,6 +35,36 @@ pub struct Expander {
     left: AtomicUsize,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ExpandError {
+    #[error("failed to process {text:?}: {why}")]
+    Word { text: String, why: Box<ExpandError> },
+    #[error("the values of this Dockerfile are too long together: more than {} MiB after expansion", BUDGET >> 20)]
+    OverBudget,
+    #[error("unexpected end of statement while looking for matching {end}")]
+    Unclosed { end: char },
+    #[error("unexpected end of statement while looking for matching single-quote")]
+    UnclosedSingleQuote,
+    #[error("unexpected end of statement while looking for matching double-quote")]
+    UnclosedDoubleQuote,
+    #[error("syntax error: bad substitution")]
+    BadSubstitution,
+    #[error("unsupported modifier ({}) in substitution", .modifier.map(String::from).unwrap_or_default())]
+    Modifier { modifier: Option<char> },
+    #[error("{name}: {missing}")]
+    Unset { name: String, missing: &'static str },
+    #[error("{name}: {word}")]
+    UnsetWithMessage { name: String, word: String },
+    #[error("more than {MAX_DEPTH} substitutions within each other")]
+    TooDeep,
+    #[error("a value is too long: more than {} KiB", MAX_VALUE >> 10)]
+    LongValue,
+    #[error("a pattern is too long")]
+    LongPattern,
+    #[error("the value after the replacement is too long")]
+    LongReplacement,
+}
+
 impl Expander {
     pub fn new(escape: char) -> Self {
         Self { escape, left: AtomicUsize::new(BUDGET) }
@@ -44,19 +74,16 @@ impl Expander {
     ///
     /// # Errors
     /// A quote or a brace that is not closed, an unknown modifier, a variable that must be set and is not.
-    pub fn word(&self, text: &str, variables: &dyn Variables) -> Result<String, String> {
+    pub fn word(&self, text: &str, variables: &dyn Variables) -> Result<String, ExpandError> {
         let mut scan = Scan::new(text, self, variables, self.escape, true);
-        scan.until(None).map_err(|why| {
-            let shown: String = text.chars().take(200).collect();
-            format!("failed to process {shown:?}: {why}")
-        })
+        scan.until(None).map_err(|why| ExpandError::Word { text: text.chars().take(200).collect(), why: Box::new(why) })
     }
 
     /// Replaces the variables of a heredoc. Quotes stay, and a backslash escapes any character, as in BuildKit.
     ///
     /// # Errors
     /// As [`Self::word`].
-    pub fn text(&self, text: &str, variables: &dyn Variables) -> Result<String, String> {
+    pub fn text(&self, text: &str, variables: &dyn Variables) -> Result<String, ExpandError> {
         Scan::new(text, self, variables, '\\', false).until(None)
     }
 
@@ -64,14 +91,9 @@ impl Expander {
     ///
     /// # Errors
     /// When the budget does not have them.
-    pub fn spend(&self, bytes: usize) -> Result<(), String> {
+    pub fn spend(&self, bytes: usize) -> Result<(), ExpandError> {
         let spent = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes));
-        spent.map(drop).map_err(|_| {
-            format!(
-                "the values of this Dockerfile are too long together: more than {} MiB after expansion",
-                BUDGET >> 20
-            )
-        })
+        spent.map(drop).map_err(|_| ExpandError::OverBudget)
     }
 }
 
@@ -99,7 +121,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Appends the value of what follows a `$`.
-    fn push_variable(&mut self, made: &mut String) -> Result<(), String> {
+    fn push_variable(&mut self, made: &mut String) -> Result<(), ExpandError> {
         let value = self.variable()?;
         check_length(made.len() + value.len())?;
         made.push_str(&value);
@@ -107,20 +129,20 @@ impl<'a> Scan<'a> {
     }
 
     /// Every use of a value is paid for, also one whose result is short.
-    fn value(&self, name: &str) -> Result<Option<String>, String> {
+    fn value(&self, name: &str) -> Result<Option<String>, ExpandError> {
         let value = self.variables.value(name);
         self.expander.spend(value.as_ref().map_or(0, String::len))?;
         Ok(value)
     }
 
     /// Reads up to `end`, which is consumed.
-    fn until(&mut self, end: Option<char>) -> Result<String, String> {
+    fn until(&mut self, end: Option<char>) -> Result<String, ExpandError> {
         let mut made = String::new();
         loop {
             check_length(made.len())?;
             let Some(c) = self.chars.next() else {
                 return match end {
-                    Some(end) => Err(format!("unexpected end of statement while looking for matching {end}")),
+                    Some(end) => Err(ExpandError::Unclosed { end }),
                     None => Ok(made),
                 };
             };
@@ -135,17 +157,17 @@ impl<'a> Scan<'a> {
         }
     }
 
-    fn single_quoted(&mut self, made: &mut String) -> Result<(), String> {
+    fn single_quoted(&mut self, made: &mut String) -> Result<(), ExpandError> {
         loop {
             match self.chars.next() {
                 Some('\'') => return Ok(()),
                 Some(c) => made.push(c),
-                None => return Err("unexpected end of statement while looking for matching single-quote".to_owned()),
+                None => return Err(ExpandError::UnclosedSingleQuote),
             }
         }
     }
 
-    fn double_quoted(&mut self, made: &mut String) -> Result<(), String> {
+    fn double_quoted(&mut self, made: &mut String) -> Result<(), ExpandError> {
         let escape = self.escape;
         loop {
             match self.chars.next() {
@@ -160,20 +182,20 @@ impl<'a> Scan<'a> {
                     }
                 },
                 Some(c) => made.push(c),
-                None => return Err("unexpected end of statement while looking for matching double-quote".to_owned()),
+                None => return Err(ExpandError::UnclosedDoubleQuote),
             }
         }
     }
 
     /// The value of what follows a `$`.
-    fn variable(&mut self) -> Result<String, String> {
+    fn variable(&mut self) -> Result<String, ExpandError> {
         if self.chars.next_if_eq(&'{').is_none() {
             let name = self.name();
             return Ok(if name.is_empty() { "$".to_owned() } else { self.value(&name)?.unwrap_or_default() });
         }
         let name = self.name();
         if name.is_empty() {
-            return Err("syntax error: bad substitution".to_owned());
+            return Err(ExpandError::BadSubstitution);
         }
         let value = self.value(&name)?;
         match self.chars.next() {
@@ -201,8 +223,8 @@ impl<'a> Scan<'a> {
                 self.expander.spend(made.len())?;
                 Ok(made)
             }
-            Some(other) => Err(format!("unsupported modifier ({other}) in substitution")),
-            None => Err("unexpected end of statement while looking for matching }".to_owned()),
+            Some(other) => Err(ExpandError::Modifier { modifier: Some(other) }),
+            None => Err(ExpandError::Unclosed { end: '}' }),
         }
     }
 
@@ -211,25 +233,23 @@ impl<'a> Scan<'a> {
         name: &str,
         value: Option<String>,
         modifier: Option<char>,
-        missing: &str,
-    ) -> Result<String, String> {
+        missing: &'static str,
+    ) -> Result<String, ExpandError> {
         let word = self.nested('}')?;
         match (modifier, value) {
             (Some('-'), value) => Ok(value.unwrap_or(word)),
             (Some('+'), value) => Ok(value.map(|_| word).unwrap_or_default()),
             (Some('?'), Some(value)) => Ok(value),
-            (Some('?'), None) if word.is_empty() => Err(format!("{name}: {missing}")),
-            (Some('?'), None) => Err(format!("{name}: {word}")),
-            (other, _) => {
-                Err(format!("unsupported modifier ({}) in substitution", other.map(String::from).unwrap_or_default()))
-            }
+            (Some('?'), None) if word.is_empty() => Err(ExpandError::Unset { name: name.to_owned(), missing }),
+            (Some('?'), None) => Err(ExpandError::UnsetWithMessage { name: name.to_owned(), word }),
+            (other, _) => Err(ExpandError::Modifier { modifier: other }),
         }
     }
 
-    fn nested(&mut self, end: char) -> Result<String, String> {
+    fn nested(&mut self, end: char) -> Result<String, ExpandError> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err(format!("more than {MAX_DEPTH} substitutions within each other"));
+            return Err(ExpandError::TooDeep);
         }
         let word = self.until(Some(end));
         self.depth -= 1;
@@ -256,9 +276,9 @@ impl<'a> Scan<'a> {
     }
 }
 
-fn check_length(bytes: usize) -> Result<(), String> {
+fn check_length(bytes: usize) -> Result<(), ExpandError> {
     match bytes > MAX_VALUE {
-        true => Err(format!("a value is too long: more than {} KiB", MAX_VALUE >> 10)),
+        true => Err(ExpandError::LongValue),
         false => Ok(()),
     }
 }
@@ -279,15 +299,15 @@ fn pattern(text: &str, is_greedy: bool) -> String {
     made
 }
 
-fn compiled(pattern: &str) -> Result<Regex, String> {
+fn compiled(pattern: &str) -> Result<Regex, ExpandError> {
     if pattern.len() > MAX_PATTERN {
-        return Err("a pattern is too long".to_owned());
+        return Err(ExpandError::LongPattern);
     }
-    Regex::new(pattern).map_err(|_| "a pattern is too long".to_owned())
+    Regex::new(pattern).map_err(|_| ExpandError::LongPattern)
 }
 
 /// `${v#p}`, `${v##p}`, `${v%p}`, `${v%%p}`.
-fn trimmed(value: &str, text: &str, side: char, is_longest: bool) -> Result<String, String> {
+fn trimmed(value: &str, text: &str, side: char, is_longest: bool) -> Result<String, ExpandError> {
     let pattern = pattern(text, is_longest);
     if side == '#' {
         let found = compiled(&format!("(?s)^{pattern}"))?.find(value).map_or(0, |found| found.end());
@@ -301,7 +321,7 @@ fn trimmed(value: &str, text: &str, side: char, is_longest: bool) -> Result<Stri
 }
 
 /// `${v/p/r}` and `${v//p/r}`.
-fn replaced(value: &str, text: &str, by: &str, is_all: bool) -> Result<String, String> {
+fn replaced(value: &str, text: &str, by: &str, is_all: bool) -> Result<String, ExpandError> {
     if text.is_empty() {
         return Ok(value.to_owned());
     }
@@ -309,7 +329,7 @@ fn replaced(value: &str, text: &str, by: &str, is_all: bool) -> Result<String, S
     // Otherwise the result could be a thousand times the size of both texts before its length is checked.
     let matches = if is_all { regex.find_iter(value).count() } else { 1 };
     if matches.saturating_mul(by.len()) > MAX_VALUE {
-        return Err("the value after the replacement is too long".to_owned());
+        return Err(ExpandError::LongReplacement);
     }
     let limit = usize::from(!is_all);
     Ok(regex.replacen(value, limit, regex::NoExpand(by)).into_owned())
@@ -326,7 +346,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
-        Expander::new('\\').word(text, &variables)
+        Expander::new('\\').word(text, &variables).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -384,7 +404,7 @@ mod tests {
         let mut value = "x".repeat(1 << 10);
         let doubled = (0..40).try_for_each(|_| {
             let known = value.clone();
-            value = expander.word("$A$A", &|_: &str| Some(known.clone()))?;
+            value = expander.word("$A$A", &|_: &str| Some(known.clone())).map_err(|error| error.to_string())?;
             Ok::<_, String>(())
         });
         assert!(doubled.unwrap_err().contains("too long"));
@@ -405,9 +425,11 @@ mod tests {
             reads.fetch_add(1, Ordering::Relaxed);
             Some("x".repeat(512 << 10))
         };
-        assert!(Expander::new('\\').text(&"$A".repeat(1500), &large).unwrap_err().contains("too long"));
+        assert!(Expander::new('\\').text(&"$A".repeat(1500), &large).unwrap_err().to_string().contains("too long"));
         assert_eq!(reads.swap(0, Ordering::Relaxed), 3);
-        assert!(Expander::new('\\').word(&"${A:+x}".repeat(1500), &large).unwrap_err().contains("too long"));
+        assert!(
+            Expander::new('\\').word(&"${A:+x}".repeat(1500), &large).unwrap_err().to_string().contains("too long")
+        );
         assert_eq!(reads.load(Ordering::Relaxed), BUDGET / (512 << 10) + 1);
     }
 }

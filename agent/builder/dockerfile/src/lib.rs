@@ -14,11 +14,11 @@ mod words;
 
 pub use checks::{BaseImage, Surroundings};
 pub use exercise::exercise;
-pub use expand::{Expander, Variables};
+pub use expand::{ExpandError, Expander, Variables};
 pub use instruction::{Command, Copy, Instruction, Kind, Run, parse_instruction};
 pub use lines::{Heredoc, Line};
-pub use mount::{Mount, MountType, Sharing};
-pub use ports::ExposedPorts;
+pub use mount::{Mount, MountError, MountType, Sharing};
+pub use ports::{ExposedPorts, ParsePortsError};
 pub use sources::{is_remote, paths_of};
 pub use stages::{Base, Dockerfile, Stage, platform_arguments};
 
@@ -37,8 +37,8 @@ pub struct Error {
 }
 
 impl Error {
-    pub fn new(lines: Lines, text: impl Into<String>) -> Self {
-        Self { text: text.into(), lines }
+    pub fn new(lines: Lines, text: impl ToString) -> Self {
+        Self { text: text.to_string(), lines }
     }
 }
 

@@ -47,25 +47,41 @@ pub struct Mount {
     pub size: u64,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MountError {
+    #[error("invalid value {value:?} for mount option {key}")]
+    InvalidValue { key: String, value: String },
+    #[error("mount option {key} needs a value")]
+    NoValue { key: String },
+    #[error("unexpected key '{key}' in '{field}'")]
+    UnknownKey { key: String, field: String },
+    #[error("a secret needs an id or a target")]
+    NoSecretId,
+    #[error("a mount of this type needs a target")]
+    NoTarget,
+    #[error("unsupported mount type {word:?}: use bind, cache, tmpfs, secret or ssh")]
+    UnknownType { word: String },
+}
+
 impl Mount {
     /// Reads the value of the option, in which variables are replaced already.
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, MountError> {
         let mut mount = Self::default();
         let mut is_writable = None;
         for field in fields(text) {
             let (key, value) = field.split_once('=').map_or((&field[..], None), |(key, value)| (key, Some(value)));
             let key = key.to_ascii_lowercase();
-            let wrong = || format!("invalid value {:?} for mount option {key}", value.unwrap_or_default());
+            let wrong = || MountError::InvalidValue { key: key.clone(), value: value.unwrap_or_default().to_owned() };
             let number = |radix| u32::from_str_radix(value.unwrap_or_default(), radix).map_err(|_| wrong());
             let flag = || match value {
                 None | Some("true" | "1") => Ok(true),
                 Some("false" | "0") => Ok(false),
                 Some(_) => Err(wrong()),
             };
-            let given = || value.map(str::to_owned).ok_or_else(|| format!("mount option {key} needs a value"));
+            let given = || value.map(str::to_owned).ok_or_else(|| MountError::NoValue { key: key.clone() });
             match key.as_str() {
                 "type" => mount.kind = kind(value.unwrap_or_default())?,
                 "target" | "dst" | "destination" => mount.target = given()?,
@@ -88,7 +104,7 @@ impl Mount {
                 "gid" => mount.gid = number(10)?,
                 "mode" => mount.mode = Some(number(8)? & 0o7777),
                 "size" => mount.size = parse_size(value.unwrap_or_default()).ok_or_else(wrong)?,
-                _ => return Err(format!("unexpected key '{key}' in '{field}'")),
+                _ => return Err(MountError::UnknownKey { key: key.clone(), field: field.clone() }),
             }
         }
         mount.is_writable = is_writable.unwrap_or(matches!(mount.kind, MountType::Cache | MountType::Tmpfs));
@@ -96,18 +112,18 @@ impl Mount {
         Ok(mount)
     }
 
-    fn check(&mut self) -> Result<(), String> {
+    fn check(&mut self) -> Result<(), MountError> {
         match self.kind {
             MountType::Secret if self.id.is_empty() => {
                 // The last part of the path names the secret.
                 let name = if self.source.is_empty() { &self.target } else { &self.source };
                 name.rsplit('/').next().unwrap_or_default().clone_into(&mut self.id);
                 if self.id.is_empty() {
-                    return Err("a secret needs an id or a target".to_owned());
+                    return Err(MountError::NoSecretId);
                 }
             }
             MountType::Bind | MountType::Cache | MountType::Tmpfs if self.target.is_empty() => {
-                return Err("a mount of this type needs a target".to_owned());
+                return Err(MountError::NoTarget);
             }
             _ => {}
         }
@@ -129,14 +145,14 @@ fn fields(text: &str) -> Vec<String> {
     fields
 }
 
-fn kind(word: &str) -> Result<MountType, String> {
+fn kind(word: &str) -> Result<MountType, MountError> {
     Ok(match word {
         "bind" => MountType::Bind,
         "cache" => MountType::Cache,
         "tmpfs" => MountType::Tmpfs,
         "secret" => MountType::Secret,
         "ssh" => MountType::Ssh,
-        _ => return Err(format!("unsupported mount type {word:?}: use bind, cache, tmpfs, secret or ssh")),
+        _ => return Err(MountError::UnknownType { word: word.to_owned() }),
     })
 }
 
@@ -172,7 +188,7 @@ mod tests {
             ("type=cache,target=/a,colour=red", "unexpected key 'colour'"),
             ("type=cache,target=/a,uid=x", "invalid value \"x\" for mount option uid"),
         ] {
-            assert!(Mount::parse(text).unwrap_err().contains(expected), "{text}");
+            assert!(Mount::parse(text).unwrap_err().to_string().contains(expected), "{text}");
         }
     }
 }

@@ -12,10 +12,22 @@ pub struct ExposedPorts {
     pub protocol: Protocol,
 }
 
-impl std::str::FromStr for ExposedPorts {
-    type Err = String;
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ParsePortsError {
+    #[error("invalid proto: {protocol}")]
+    Protocol { protocol: String },
+    #[error("invalid IP address: {address}")]
+    Address { address: String },
+    #[error("invalid hostPort: {host}")]
+    HostPort { host: String },
+    #[error("invalid containerPort: {numbers}")]
+    ContainerPort { numbers: String },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for ExposedPorts {
+    type Err = ParsePortsError;
+
+    fn from_str(text: &str) -> Result<Self, ParsePortsError> {
         let mut parts = text.rsplitn(3, ':');
         let [own, host, address] = [(); 3].map(|()| parts.next().unwrap_or_default());
         let (numbers, protocol) = own.split_once('/').unwrap_or((own, ""));
@@ -23,15 +35,18 @@ impl std::str::FromStr for ExposedPorts {
             "tcp" | "" => Protocol::Tcp,
             "udp" => Protocol::Udp,
             "sctp" => Protocol::Sctp,
-            _ => return Err(format!("invalid proto: {protocol}")),
+            _ => return Err(ParsePortsError::Protocol { protocol: protocol.to_owned() }),
         };
         if !address.is_empty() && address.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
-            return Err(format!("invalid IP address: {address}"));
+            return Err(ParsePortsError::Address { address: address.to_owned() });
         }
         if !host.is_empty() && range(host).is_none() {
-            return Err(format!("invalid hostPort: {host}"));
+            return Err(ParsePortsError::HostPort { host: host.to_owned() });
         }
-        Ok(Self { numbers: range(numbers).ok_or_else(|| format!("invalid containerPort: {numbers}"))?, protocol })
+        Ok(Self {
+            numbers: range(numbers).ok_or_else(|| ParsePortsError::ContainerPort { numbers: numbers.to_owned() })?,
+            protocol,
+        })
     }
 }
 
@@ -50,8 +65,8 @@ mod tests {
         assert_eq!(read("80:8080"), Ok((8080..=8080, Protocol::Tcp)));
         assert_eq!(read("[::1]:53:53-54/UDP"), Ok((53..=54, Protocol::Udp)));
         assert_eq!((read("0"), read("81/")), (Ok((0..=0, Protocol::Tcp)), Ok((81..=81, Protocol::Tcp))));
-        assert_eq!(read("9-8"), Err("invalid containerPort: 9-8".into()));
-        assert_eq!(read("x:80"), Err("invalid hostPort: x".into()));
-        assert_eq!(read("80/icmp"), Err("invalid proto: icmp".into()));
+        assert_eq!(read("9-8").unwrap_err().to_string(), "invalid containerPort: 9-8");
+        assert_eq!(read("x:80").unwrap_err().to_string(), "invalid hostPort: x");
+        assert_eq!(read("80/icmp").unwrap_err().to_string(), "invalid proto: icmp");
     }
 }

@@ -27,7 +27,7 @@ impl Record {
     /// # Errors
     /// [`ContainerError::Invalid`] for log options that this release does not support.
     pub fn log_settings(&self) -> Result<Settings, ContainerError> {
-        Settings::read(self.config.log.as_ref()).map_err(ContainerError::Invalid)
+        Settings::read(self.config.log.as_ref()).map_err(|error| ContainerError::Invalid(error.to_string()))
     }
 
     /// The attributes of each log entry as a JSON object; empty for none.

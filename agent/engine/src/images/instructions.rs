@@ -2,6 +2,7 @@
 //! `docker commit --change`.
 
 use std::collections::HashSet;
+use std::error::Error;
 
 use skep_dockerfile::{Expander, ExposedPorts, Kind, parse_instruction};
 use skep_proto::model::engine::ImageConfig;
@@ -23,12 +24,12 @@ pub fn apply_changes(config: &mut ImageConfig, lines: &[String]) -> Result<(), I
             // The earlier command holds arguments for the earlier entry point.
             config.command.clear();
         }
-        apply(config, kind, line, &expander).map_err(invalid)?;
+        apply(config, kind, line, &expander).map_err(|why| invalid(why.to_string()))?;
     }
     Ok(())
 }
 
-fn apply(config: &mut ImageConfig, kind: Kind, line: &str, expander: &Expander) -> Result<(), String> {
+fn apply(config: &mut ImageConfig, kind: Kind, line: &str, expander: &Expander) -> Result<(), Box<dyn Error>> {
     // All values of one instruction see the variables from before it.
     let before = config.env.clone();
     let value = |name: &str| before.iter().find_map(|entry| Some(entry.strip_prefix(name)?.strip_prefix('=')?.into()));
@@ -74,7 +75,7 @@ fn apply(config: &mut ImageConfig, kind: Kind, line: &str, expander: &Expander) 
         Kind::Onbuild(trigger) => config.on_build.push(trigger),
         Kind::From { .. } | Kind::Run(_) | Kind::Copy(_) | Kind::Arg(_) | Kind::Shell(_) | Kind::Maintainer(_) => {
             let word = line.split_whitespace().next().unwrap_or_default();
-            return Err(format!("{} is not a valid change command", word.to_lowercase()));
+            return Err(format!("{} is not a valid change command", word.to_lowercase()).into());
         }
     }
     Ok(())

@@ -14,14 +14,32 @@ pub enum Address {
     LocalSyslog,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    #[error("it must be in the form proto://address")]
+    NoProtocol,
+    #[error("the path of a socket is absolute")]
+    RelativePath,
+    #[error("the protocol {protocol} is unknown")]
+    UnknownProtocol { protocol: String },
+    #[error("an IPv6 address ends with ]")]
+    UnclosedBracket,
+    #[error("it has no host")]
+    NoHost,
+    #[error("it has no port")]
+    NoPort,
+    #[error("{port} is not a port")]
+    InvalidPort { port: String },
+}
+
 impl Address {
     /// Reads an address. A missing port is `port`; `None` means that it must not be missing.
     ///
     /// # Errors
     /// A sentence that says what is wrong.
-    pub fn read(text: &str, port: Option<u16>) -> Result<Self, String> {
-        let (protocol, rest) = text.split_once("://").ok_or("it must be in the form proto://address")?;
-        let path = || if rest.starts_with('/') { Ok(rest.into()) } else { Err("the path of a socket is absolute") };
+    pub fn read(text: &str, port: Option<u16>) -> Result<Self, AddressError> {
+        let (protocol, rest) = text.split_once("://").ok_or(AddressError::NoProtocol)?;
+        let path = || if rest.starts_with('/') { Ok(rest.into()) } else { Err(AddressError::RelativePath) };
         let host = || with_port(rest.trim_end_matches('/'), port);
         Ok(match protocol {
             "udp" => Self::Udp(host()?),
@@ -29,24 +47,24 @@ impl Address {
             "tcp+tls" | "tls" => Self::Tls(host()?),
             "unix" => Self::Unix(path()?),
             "unixgram" => Self::Unixgram(path()?),
-            other => return Err(format!("the protocol {other} is unknown")),
+            other => return Err(AddressError::UnknownProtocol { protocol: other.to_owned() }),
         })
     }
 }
 
-fn with_port(host: &str, default: Option<u16>) -> Result<String, String> {
+fn with_port(host: &str, default: Option<u16>) -> Result<String, AddressError> {
     // An IPv6 address stands in brackets.
     let name = match host.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').ok_or("an IPv6 address ends with ]")?,
+        Some(rest) => rest.split_once(']').ok_or(AddressError::UnclosedBracket)?,
         None => host.find(':').map_or((host, ""), |at| host.split_at(at)),
     };
     match name {
-        ("", _) => Err("it has no host".to_owned()),
-        (_, "") => default.map(|port| format!("{host}:{port}")).ok_or_else(|| "it has no port".to_owned()),
+        ("", _) => Err(AddressError::NoHost),
+        (_, "") => default.map(|port| format!("{host}:{port}")).ok_or(AddressError::NoPort),
         (_, port) if port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok_and(|port| port > 0)) => {
             Ok(host.to_owned())
         }
-        (_, port) => Err(format!("{} is not a port", port.trim_start_matches(':'))),
+        (_, port) => Err(AddressError::InvalidPort { port: port.trim_start_matches(':').to_owned() }),
     }
 }
 

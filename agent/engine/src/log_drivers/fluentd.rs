@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::address::Address;
 use super::attributes::Subject;
+use super::error::OptionError;
 use super::options::Options;
 use super::receiver::{Batch, Entry, Retry};
 
@@ -29,20 +30,18 @@ pub struct Fluentd {
 impl Fluentd {
     /// # Errors
     /// An invalid value.
-    pub fn read(options: &mut Options<'_>) -> Result<Self, String> {
+    pub fn read(options: &mut Options<'_>) -> Result<Self, OptionError> {
         let text = options.text("fluentd-address").filter(|text| !text.is_empty());
         let text = text.map_or_else(|| format!("tcp://127.0.0.1:{PORT}"), str::to_owned);
         let url = if text.contains("://") { text.clone() } else { format!("tcp://{text}") };
-        let wrong = |e: &str| format!("invalid fluentd-address {text}: {e}");
-        let address = Address::read(&url, Some(PORT)).map_err(|e| wrong(&e))?;
+        let address =
+            Address::read(&url, Some(PORT)).map_err(|why| OptionError::FluentdAddress { text: text.clone(), why })?;
         if !matches!(address, Address::Tcp(_) | Address::Tls(_) | Address::Unix(_)) {
-            return Err(wrong("use tcp, tls or unix"));
+            return Err(OptionError::FluentdProtocol { text });
         }
         let (first, second) = (options.flag("fluentd-async")?, options.flag("fluentd-async-connect")?);
         if first.is_some() && second.is_some() {
-            return Err(
-                "conflicting options: cannot specify both 'fluentd-async' and 'fluentd-async-connect'".to_owned()
-            );
+            return Err(OptionError::FluentdAsyncTwice);
         }
         // The log's files are the buffer, whatever its limit.
         options.size("fluentd-buffer-limit")?;
@@ -179,7 +178,7 @@ mod tests {
     use crate::log_drivers::{Receiver, Settings};
     use skep_proto::model::container::Driver;
 
-    fn read(options: &[(&str, &str)]) -> Result<Fluentd, String> {
+    fn read(options: &[(&str, &str)]) -> Result<Fluentd, OptionError> {
         let options = options.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         match Settings::read(Some(&Driver { name: "fluentd".into(), options }))?.receiver {
             Some(Receiver::Fluentd(fluentd)) => Ok(fluentd),

@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::address::Address;
 use super::attributes::Subject;
+use super::error::OptionError;
 use super::options::Options;
 use super::receiver::{Entry, Retry};
 
@@ -36,19 +37,19 @@ enum Kind {
 impl Gelf {
     /// # Errors
     /// A missing address or an invalid value.
-    pub fn read(options: &mut Options<'_>) -> Result<Self, String> {
+    pub fn read(options: &mut Options<'_>) -> Result<Self, OptionError> {
         let text = options.text("gelf-address").filter(|text| !text.is_empty());
-        let text = text.ok_or("gelf-address is a required parameter")?;
-        let wrong = |e| format!("gelf: please provide gelf-address as proto://host:port, not {text}: {e}");
+        let text = text.ok_or(OptionError::NoGelfAddress)?;
+        let wrong = |why| OptionError::GelfAddress { text: text.to_owned(), why };
         let address = Address::read(text, None).map_err(wrong)?;
         let is_udp = match address {
             Address::Udp(_) => true,
             Address::Tcp(_) => false,
-            _ => return Err("gelf: endpoint needs to be TCP or UDP".to_owned()),
+            _ => return Err(OptionError::GelfProtocol),
         };
         let (kind, level) = (options.text("gelf-compression-type"), options.number::<i32>("gelf-compression-level")?);
         if !is_udp && (kind.is_some() || level.is_some()) {
-            return Err("compression is only supported on UDP".to_owned());
+            return Err(OptionError::GelfCompressionOnTcp);
         }
         let compression = match kind {
             _ if !is_udp => Kind::None,
@@ -66,7 +67,7 @@ impl Gelf {
         };
         let (max, delay) = (options.number("gelf-tcp-max-reconnect")?, options.number("gelf-tcp-reconnect-delay")?);
         if is_udp && (max.is_some() || delay.is_some()) {
-            return Err("gelf-tcp-max-reconnect and gelf-tcp-reconnect-delay are only valid for TCP".to_owned());
+            return Err(OptionError::GelfReconnectOnUdp);
         }
         let retry = Retry { wait: delay.map_or(Retry::default().wait, Duration::from_secs), max };
         Ok(Self { address, retry, compression, level })
@@ -157,7 +158,7 @@ mod tests {
     use crate::log_drivers::{Receiver, Settings};
     use skep_proto::model::container::Driver;
 
-    fn read(options: &[(&str, &str)]) -> Result<Gelf, String> {
+    fn read(options: &[(&str, &str)]) -> Result<Gelf, OptionError> {
         let options = options.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         match Settings::read(Some(&Driver { name: "gelf".into(), options }))?.receiver {
             Some(Receiver::Gelf(gelf)) => Ok(gelf),
@@ -215,7 +216,7 @@ mod tests {
 
     #[test]
     fn options_are_checked_as_in_docker() {
-        assert_eq!(read(&[]).unwrap_err(), "gelf-address is a required parameter");
+        assert_eq!(read(&[]).unwrap_err().to_string(), "gelf-address is a required parameter");
         for wrong in [
             &[("gelf-address", "udp://h")][..],
             &[("gelf-address", "unix:///a")],

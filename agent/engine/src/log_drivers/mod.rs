@@ -14,6 +14,7 @@
 mod address;
 mod attributes;
 mod connection;
+mod error;
 mod fluentd;
 mod forwarder;
 mod gelf;
@@ -27,6 +28,7 @@ mod tag;
 mod tls;
 
 pub use self::attributes::Subject;
+pub use self::error::OptionError;
 pub use self::forwarder::{Forwarder, Phase};
 pub use self::options::{DEFAULT_LOG, LogFiles, Settings, with_default};
 pub use self::receiver::{Receiver, check};

@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_proto::model::container::Driver;
 use skep_proto::units::{parse_duration, parse_size};
 
+use super::error::OptionError;
 use super::receiver::Receiver;
 use super::{fluentd, gelf, syslog};
 
@@ -51,7 +52,7 @@ impl Settings {
     ///
     /// # Errors
     /// An unknown driver or option, or an invalid value.
-    pub fn read(driver: Option<&Driver>) -> Result<Self, String> {
+    pub fn read(driver: Option<&Driver>) -> Result<Self, OptionError> {
         let nothing = Driver::default();
         let driver = driver.unwrap_or(&nothing);
         let kind = if driver.name.is_empty() { "json-file" } else { driver.name.as_str() };
@@ -73,7 +74,7 @@ impl Settings {
                     "journald" => Receiver::Journald,
                     "gelf" => Receiver::Gelf(gelf::Gelf::read(&mut options)?),
                     "fluentd" => Receiver::Fluentd(fluentd::Fluentd::read(&mut options)?),
-                    other => return Err(unknown_driver(other)),
+                    other => return Err(unknown_driver(other.to_owned())),
                 };
                 let readable = !options.flag("cache-disabled")?.unwrap_or_default();
                 (files(&mut options, "cache-", LOCAL_LOG, true)?, readable, Some(receiver))
@@ -101,20 +102,20 @@ pub fn with_default(given: Option<Driver>, default: Option<&Driver>) -> Option<D
     Some(driver)
 }
 
-fn unknown_driver(name: &str) -> String {
+fn unknown_driver(name: String) -> OptionError {
     // Clients compare the whole text, so only a driver that Docker would accept gets an explanation.
-    let dockers = format!("logger: no log driver named '{name}' is registered");
-    if !MISSING.contains(&name) {
-        return dockers;
+    if MISSING.contains(&name.as_str()) {
+        OptionError::MissingDriver { name }
+    } else {
+        OptionError::UnknownDriver { name }
     }
-    format!("{dockers}: skep does not have this driver of Docker's: use {} or none", super::DRIVERS.join(", "))
 }
 
 /// The shim never waits for a receiver, so both modes are the same; the options are checked as in Docker.
-fn mode(options: &mut Options<'_>) -> Result<(), String> {
+fn mode(options: &mut Options<'_>) -> Result<(), OptionError> {
     let mode = options.text("mode");
     if !matches!(mode, None | Some("" | "blocking" | "non-blocking")) {
-        return Err(format!("logger: logging mode not supported: {}", mode.unwrap_or_default()));
+        return Err(OptionError::Mode { mode: mode.unwrap_or_default().to_owned() });
     }
     options.size("max-buffer-size").map(drop)
 }
@@ -124,7 +125,7 @@ fn files(
     prefix: &str,
     (max_size, max_files): (u64, u32),
     compress: bool,
-) -> Result<LogFiles, String> {
+) -> Result<LogFiles, OptionError> {
     let name = |option: &str| format!("{prefix}{option}");
     let max_size = match options.text(&name("max-size")) {
         Some("-1") => 0,
@@ -138,7 +139,7 @@ fn files(
     let has_old_files = max_files > 1 && max_size > 0;
     let compress = match options.flag(&name("compress"))? {
         Some(true) if !has_old_files => {
-            return Err("compress cannot be true when max-file is less than 2 or max-size is not set".to_owned());
+            return Err(OptionError::NothingToCompress);
         }
         given => given.unwrap_or(compress) && has_old_files,
     };
@@ -157,7 +158,7 @@ impl<'a> Options<'a> {
     }
 
     /// A Boolean as Go's `strconv.ParseBool` reads it.
-    pub fn flag(&mut self, name: &str) -> Result<Option<bool>, String> {
+    pub fn flag(&mut self, name: &str) -> Result<Option<bool>, OptionError> {
         match self.text(name) {
             None => Ok(None),
             Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(Some(true)),
@@ -166,26 +167,26 @@ impl<'a> Options<'a> {
         }
     }
 
-    pub fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, String> {
+    pub fn number<T: FromStr>(&mut self, name: &str) -> Result<Option<T>, OptionError> {
         self.text(name).map(|text| text.parse().map_err(|_| self.invalid(name, text))).transpose()
     }
 
-    pub fn size(&mut self, name: &str) -> Result<Option<u64>, String> {
+    pub fn size(&mut self, name: &str) -> Result<Option<u64>, OptionError> {
         self.text(name).map(|text| parse_size(text).ok_or_else(|| self.invalid(name, text))).transpose()
     }
 
     /// A span like `1s`, `500ms` or `1m30s`.
-    pub fn span(&mut self, name: &str) -> Result<Option<Duration>, String> {
+    pub fn span(&mut self, name: &str) -> Result<Option<Duration>, OptionError> {
         self.text(name).map(|text| parse_duration(text).ok_or_else(|| self.invalid(name, text))).transpose()
     }
 
-    pub fn invalid(&self, name: &str, value: &str) -> String {
-        format!("invalid value for log-opt {name}: {value}")
+    pub fn invalid(&self, name: &str, value: &str) -> OptionError {
+        OptionError::InvalidValue { name: name.to_owned(), value: value.to_owned() }
     }
 
-    fn end(self) -> Result<(), String> {
+    fn end(self) -> Result<(), OptionError> {
         match self.left.keys().next() {
-            Some(name) => Err(format!("unknown log opt '{name}' for {} log driver", self.driver)),
+            Some(name) => Err(OptionError::UnknownOption { name: name.to_string(), driver: self.driver.to_owned() }),
             None => Ok(()),
         }
     }
@@ -221,7 +222,7 @@ mod tests {
     #[test]
     fn a_driver_that_docker_lacks_too_is_refused_in_exactly_its_words() {
         let error = Settings::read(Some(&driver("asdf", &[]))).unwrap_err();
-        assert_eq!(error, "logger: no log driver named 'asdf' is registered");
+        assert_eq!(error.to_string(), "logger: no log driver named 'asdf' is registered");
     }
 
     #[test]
@@ -237,7 +238,7 @@ mod tests {
             ("syslog", &[("max-size", "1m")], "unknown log opt 'max-size' for syslog log driver"),
         ] {
             let error = Settings::read(Some(&driver(name, options))).unwrap_err();
-            assert!(error.contains(words), "{error}");
+            assert!(error.to_string().contains(words), "{error}");
         }
     }
 

@@ -7,6 +7,7 @@ use jiff::tz::TimeZone;
 
 use super::address::Address;
 use super::connection::TlsFiles;
+use super::error::OptionError;
 use super::options::Options;
 use super::receiver::Entry;
 
@@ -41,14 +42,15 @@ enum Format {
 impl Syslog {
     /// # Errors
     /// An invalid value.
-    pub fn read(options: &mut Options<'_>) -> Result<Self, String> {
+    pub fn read(options: &mut Options<'_>) -> Result<Self, OptionError> {
         let address = match options.text("syslog-address") {
             None | Some("") => Address::LocalSyslog,
-            Some(text) => Address::read(text, Some(PORT)).map_err(|e| format!("invalid syslog-address {text}: {e}"))?,
+            Some(text) => Address::read(text, Some(PORT))
+                .map_err(|why| OptionError::SyslogAddress { text: text.to_owned(), why })?,
         };
         let facility = match options.text("syslog-facility") {
             None | Some("") => DAEMON,
-            Some(text) => facility(text).ok_or_else(|| format!("invalid syslog facility: {text}"))?,
+            Some(text) => facility(text).ok_or_else(|| OptionError::SyslogFacility { text: text.to_owned() })?,
         };
         let format = match options.text("syslog-format") {
             None | Some("") => Format::Local,
@@ -56,7 +58,7 @@ impl Syslog {
             Some("rfc5424") => Format::Rfc5424,
             Some("rfc5424micro") => Format::Rfc5424Micro,
             Some(text) => {
-                return Err(format!("invalid syslog format {text}: use rfc3164, rfc5424 or rfc5424micro"));
+                return Err(OptionError::SyslogFormat { text: text.to_owned() });
             }
         };
         let mut file = |name| options.text(name).filter(|path| !path.is_empty()).map(PathBuf::from);
@@ -68,7 +70,7 @@ impl Syslog {
             skip_verify: options.text("syslog-tls-skip-verify").is_some_and(|v| !matches!(v, "false" | "0")),
         };
         if tls.certificate.is_some() != tls.key.is_some() {
-            return Err("syslog-tls-cert and syslog-tls-key are only valid together".to_owned());
+            return Err(OptionError::SyslogHalfKeyPair);
         }
         Ok(Self { address, tls, facility, format })
     }
@@ -133,7 +135,7 @@ mod tests {
     use crate::log_drivers::{Receiver, Settings};
     use skep_proto::model::container::Driver;
 
-    fn read(options: &[(&str, &str)]) -> Result<Syslog, String> {
+    fn read(options: &[(&str, &str)]) -> Result<Syslog, OptionError> {
         let options = options.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         match Settings::read(Some(&Driver { name: "syslog".into(), options }))?.receiver {
             Some(Receiver::Syslog(syslog)) => Ok(syslog),

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 use futures_util::future::select_all;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+use skep_backend::gateway::ProcessError;
 use skep_proto::model::TaskId;
 use skep_proto::model::gateway::{GatewayOrders, GatewayRequest};
 use skep_proto::model::route::{self, Route};
@@ -52,11 +53,11 @@ impl Client {
     /// On return no request begins on a task that `view` does not offer.
     ///
     /// # Errors
-    /// A text for the operator. Processes that run have the table nevertheless.
-    pub async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), String> {
+    /// [`ProcessError`]. Processes that run have the table nevertheless.
+    pub async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let mut processes = match self.processes.take() {
             Some(processes) => processes,
-            None => self.adopt().await.map_err(|error| format!("a running gateway does not answer: {error}"))?,
+            None => self.adopt().await.map_err(|error| ProcessError::Silent { error })?,
         };
         let result = match &orders.settings {
             Some(settings) => self.run(&mut processes, [settings.http_port, settings.https_port], orders, view).await,
@@ -103,7 +104,7 @@ impl Client {
         ports: [u16; 2],
         orders: &GatewayOrders,
         view: &NetworkView,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProcessError> {
         let program = format!("{}-", self.program);
         let is_right = |process: &Process| process.name.starts_with(&program) && process.ports == ports;
         let mut result = Ok(());
@@ -125,8 +126,7 @@ impl Client {
                 Err(error) => {
                     self.forget(&process);
                     if !process.ports.is_empty() {
-                        result =
-                            Err(format!("its process has failed: {error}; see {}/gateway.log", self.dir.display()));
+                        result = Err(ProcessError::Failed { error, dir: self.dir.clone() });
                     }
                 }
             }
@@ -141,12 +141,12 @@ impl Client {
         result
     }
 
-    async fn start(&mut self, ports: [u16; 2]) -> Result<Process, String> {
+    async fn start(&mut self, ports: [u16; 2]) -> Result<Process, ProcessError> {
         let open = |port: &u16| {
             let known = self.listeners.iter().find(|listener| port_of(listener) == Some(*port));
             known
                 .map_or_else(|| listen(*port), OwnedFd::try_clone)
-                .map_err(|error| format!("it cannot listen on port {port}: {error}"))
+                .map_err(|error| ProcessError::Listen { port: *port, error })
         };
         self.listeners = ports.iter().map(open).collect::<Result<_, _>>()?;
         let name = format!("{}-{:08x}{FILTERS_SUFFIX}", self.program, rand::random::<u32>());
@@ -157,7 +157,7 @@ impl Client {
             Process::connect(name.clone(), UnixStream::connect(short_path(&dir, &name)).await?, &self.listeners).await
         };
         let started = started.await.inspect_err(|_| _ = fs::remove_file(self.dir.join(&name)));
-        started.map(|(process, _)| process).map_err(|error| format!("its process cannot be started: {error}"))
+        started.map(|(process, _)| process).map_err(|error| ProcessError::Start { error })
     }
 
     /// Connects to the processes that an earlier daemon has left, and takes their listeners.

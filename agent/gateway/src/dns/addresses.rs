@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use skep_backend::way_in::{Records, Update, Zone};
+use skep_backend::way_in::{DnsError, Records, Update, Zone};
 use skep_proto::model::dns_provider::DnsProvider;
 
 use super::{Change, Cloudflare, cloudflare, command, rfc2136};
@@ -19,7 +19,7 @@ pub(super) enum Entry {
     Alias(String),
 }
 
-pub async fn read(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Records, String> {
+pub async fn read(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Records, DnsError> {
     let entries = match &zone.provider {
         DnsProvider::Rfc2136(server) => rfc2136::list(server, zone, name).await,
         DnsProvider::Cloudflare => cloudflare::list(shared, zone, name).await,
@@ -36,7 +36,7 @@ pub async fn read(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Re
     Ok(records)
 }
 
-pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
+pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), DnsError> {
     match &zone.provider {
         DnsProvider::Rfc2136(server) => rfc2136::write(server, zone, name, update).await,
         DnsProvider::Cloudflare => cloudflare::write(shared, zone, name, update).await,
@@ -61,8 +61,8 @@ pub(super) fn mark(cluster: &str) -> String {
 
 impl Entry {
     /// `None` for a record that does not concern the addresses.
-    pub fn parse(kind: &str, value: &str) -> Result<Option<Self>, String> {
-        let invalid = |error| format!("the DNS provider lists an unreadable {kind} record: {error}");
+    pub fn parse(kind: &str, value: &str) -> Result<Option<Self>, DnsError> {
+        let invalid = |error| DnsError::UnreadableRecord { kind: kind.to_owned(), error };
         Ok(match kind {
             "A" | "AAAA" => Some(Self::Address(value.parse().map_err(invalid)?)),
             "CNAME" => Some(Self::Alias(value.trim_end_matches('.').to_ascii_lowercase())),

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::header::{CONTENT_TYPE, RETRY_AFTER};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use skep_backend::way_in::{Update, Zone, wildcards};
+use skep_backend::way_in::{DnsError, Update, Zone, wildcards};
 
 use self::budget::Budget;
 use super::addresses::{Entry, steps};
@@ -45,7 +45,7 @@ struct Api<'a> {
     token: &'a str,
 }
 
-pub async fn change(shared: &Cloudflare, record: &Record<'_>, change: Change) -> Result<(), String> {
+pub async fn change(shared: &Cloudflare, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
     let (api, records) = Api::open(shared, record.zone, record.secret).await?;
     let named = api.call(Method::GET, &format!("{records}?type=TXT&name={}&per_page=1000", record.name), None).await?;
     let is_own = |one: &&Value| one["content"].as_str().is_some_and(|text| text.trim_matches('"') == record.value);
@@ -60,13 +60,13 @@ pub async fn change(shared: &Cloudflare, record: &Record<'_>, change: Change) ->
     }
 }
 
-pub async fn list(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Vec<Entry>, String> {
+pub async fn list(shared: &Cloudflare, zone: &Zone<'_>, name: &str) -> Result<Vec<Entry>, DnsError> {
     let (api, records) = Api::open(shared, zone.name, zone.secret).await?;
     Ok(api.entries(&records, name).await?.into_iter().map(|(entry, _)| entry).collect())
 }
 
 /// A name behind Cloudflare's proxy stays there, also if a wildcard has put it there. Its records have no TTL of their own.
-pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), String> {
+pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Update) -> Result<(), DnsError> {
     let (api, records) = Api::open(shared, zone.name, zone.secret).await?;
     let found = api.entries(&records, name).await?;
     let mut is_proxied = proxy_of(&found);
@@ -76,7 +76,7 @@ pub async fn write(shared: &Cloudflare, zone: &Zone<'_>, name: &str, update: &Up
         }
     }
     let (ttl, is_proxied) = (update.ttl_seconds.max(TTL), is_proxied.unwrap_or_default());
-    let path = |one: &Value| id(one).map(|id| format!("{records}/{id}")).ok_or("Cloudflare lists a record without id");
+    let path = |one: &Value| id(one).map(|id| format!("{records}/{id}")).ok_or(DnsError::CloudflareNoId);
     let entries = Vec::from_iter(found.iter().map(|(entry, _)| entry.clone()));
     for (change, entry) in steps(&entries, update) {
         if change == Change::Add {
@@ -110,25 +110,26 @@ fn id(object: &Value) -> Option<&str> {
 
 impl<'a> Api<'a> {
     /// Also returns the path of the zone's records.
-    async fn open(shared: &'a Cloudflare, zone: &str, secret: &'a str) -> Result<(Self, String), String> {
+    async fn open(shared: &'a Cloudflare, zone: &str, secret: &'a str) -> Result<(Self, String), DnsError> {
         let client = crate::acme::http_client().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
-        let api = Api { client: client.map_err(|error| skep_proto::chain(&error))?, shared, token: secret.trim() };
+        let api =
+            Api { client: client.map_err(|error| DnsError::HttpClient(error.into()))?, shared, token: secret.trim() };
         let known = lock(&shared.zones).get(zone).cloned();
         if let Some(records) = known {
             return Ok((api, records));
         }
         let zones = api.call(Method::GET, &format!("/zones?name={zone}"), None).await?;
-        let unknown = || format!("Cloudflare has no zone {zone} that the token may read");
+        let unknown = || DnsError::CloudflareNoZone { zone: zone.to_owned() };
         let records = format!("/zones/{}/dns_records", id(&zones[0]).ok_or_else(unknown)?);
         lock(&shared.zones).insert(zone.to_owned(), records.clone());
         Ok((api, records))
     }
 
     /// Each with its object.
-    async fn entries(&self, records: &str, name: &str) -> Result<Vec<(Entry, Value)>, String> {
+    async fn entries(&self, records: &str, name: &str) -> Result<Vec<(Entry, Value)>, DnsError> {
         let named = self.call(Method::GET, &format!("{records}?name={name}&per_page=1000"), None).await?;
         let mut found = Vec::new();
-        for one in named.as_array().ok_or("Cloudflare's answer is no list of records")? {
+        for one in named.as_array().ok_or(DnsError::CloudflareNoList)? {
             let text = |key: &str| one[key].as_str().unwrap_or_default();
             found.extend(Entry::parse(text("type"), text("content"))?.map(|entry| (entry, one.clone())));
         }
@@ -136,16 +137,15 @@ impl<'a> Api<'a> {
     }
 
     /// Returns the `result` of the answer.
-    async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, String> {
+    async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, DnsError> {
         lock(&self.shared.budget).spend(Instant::now())?;
         let mut request = self.client.request(method, format!("{}{path}", self.shared.base)).bearer_auth(self.token);
         if let Some(body) = body {
             request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
         }
-        let silent = |why: String| format!("Cloudflare does not answer: {why}");
-        let response = request.send().await.map_err(|error| silent(skep_proto::chain(&error.without_url())))?;
+        let response = request.send().await.map_err(|error| DnsError::CloudflareSilent(error.without_url().into()))?;
         let (head, body) = http::Response::<reqwest::Body>::from(response).into_parts();
-        let body = Limited::new(body, MAX_ANSWER).collect().await.map_err(|error| silent(error.to_string()))?;
+        let body = Limited::new(body, MAX_ANSWER).collect().await.map_err(DnsError::CloudflareBody)?;
         let mut answer: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
         if head.status.is_success() && answer["success"] != false && answer.get("result").is_some() {
             return Ok(answer["result"].take());
@@ -158,6 +158,6 @@ impl<'a> Api<'a> {
             lock(&self.shared.zones).clear();
         }
         let why = answer["errors"][0]["message"].as_str().unwrap_or("it names no reason");
-        Err(format!("Cloudflare answers {}: {why}", head.status))
+        Err(DnsError::CloudflareRefused { status: head.status.to_string(), why: why.to_owned() })
     }
 }

@@ -3,7 +3,7 @@
 
 use std::process::Stdio;
 
-use skep_backend::way_in::Update;
+use skep_backend::way_in::{DnsError, Update};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
@@ -16,16 +16,16 @@ const MAX_OUTPUT: u64 = 4096;
 /// Bytes of a list of records.
 const MAX_LIST: u64 = 1 << 20;
 
-pub async fn change(program: &str, record: &Record<'_>, change: Change) -> Result<(), String> {
+pub async fn change(program: &str, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
     let action = if change == Change::Add { "present" } else { "cleanup" };
     run(program, action, &[&format!("{}.", record.name), record.value], record.secret, Stdio::null()).await.map(drop)
 }
 
-pub async fn list(program: &str, secret: &str, name: &str) -> Result<Vec<Entry>, String> {
+pub async fn list(program: &str, secret: &str, name: &str) -> Result<Vec<Entry>, DnsError> {
     parse_list(&run(program, "list", &[&format!("{name}.")], secret, Stdio::piped()).await?)
 }
 
-pub async fn write(program: &str, secret: &str, name: &str, update: &Update) -> Result<(), String> {
+pub async fn write(program: &str, secret: &str, name: &str, update: &Update) -> Result<(), DnsError> {
     for (change, entry) in steps(&list(program, secret, name).await?, update) {
         let action = if change == Change::Add { "add" } else { "remove" };
         let ((kind, value), ttl) = (entry.kind_and_value(), update.ttl_seconds.to_string());
@@ -35,10 +35,10 @@ pub async fn write(program: &str, secret: &str, name: &str, update: &Update) -> 
 }
 
 /// A script that knows only DNS-01 may succeed without output. That must not count as a name without records.
-fn parse_list(text: &str) -> Result<Vec<Entry>, String> {
+fn parse_list(text: &str) -> Result<Vec<Entry>, DnsError> {
     let mut lines = text.trim().lines();
     if lines.next_back() != Some("end") {
-        return Err("the DNS provider's command lacks the action `list`, whose last line is `end`".into());
+        return Err(DnsError::CommandNoList);
     }
     let records = lines.filter_map(|line| line.trim().split_once(char::is_whitespace));
     records.filter_map(|(kind, value)| Entry::parse(kind, value.trim()).transpose()).collect()
@@ -46,11 +46,11 @@ fn parse_list(text: &str) -> Result<Vec<Entry>, String> {
 
 /// Returns its standard output if `out` is a pipe. Its standard error goes only to the daemon's log: the reason of a
 /// failure is shown to viewers.
-async fn run(program: &str, action: &str, arguments: &[&str], secret: &str, out: Stdio) -> Result<String, String> {
+async fn run(program: &str, action: &str, arguments: &[&str], secret: &str, out: Stdio) -> Result<String, DnsError> {
     let mut command = Command::new(program);
     command.arg(action).args(arguments).env_clear().env("PATH", PATH).current_dir("/");
     command.stdin(Stdio::piped()).stdout(out).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().map_err(|error| format!("the leader cannot run {program}: {error}"))?;
+    let mut child = command.spawn().map_err(|error| DnsError::CommandStart { program: program.to_owned(), error })?;
     let (mut input, mut errors) = child.stdin.take().zip(child.stderr.take()).expect("both are pipes");
     let mut output = Vec::new();
     let write = async move {
@@ -68,14 +68,14 @@ async fn run(program: &str, action: &str, arguments: &[&str], secret: &str, out:
         pipe.take(MAX_LIST).read_to_string(&mut text).await.map(|_| text)
     };
     let (status, (), (), printed) = tokio::join!(child.wait(), write, read, printed);
-    let status = status.map_err(|error| format!("the leader cannot wait for {program}: {error}"))?;
+    let status = status.map_err(|error| DnsError::CommandWait { program: program.to_owned(), error })?;
     if status.success() {
-        return printed.map_err(|error| format!("the leader cannot read the output of {program}: {error}"));
+        return printed.map_err(|error| DnsError::CommandOutput { program: program.to_owned(), error });
     }
     let output = String::from_utf8_lossy(&output);
     let output = if secret.trim().is_empty() { output } else { output.replace(secret.trim(), "…").into() };
     tracing::warn!(program, ?output, "the DNS provider's command has failed");
-    Err(format!("{program} {action} has failed ({status}); the leader's log has its output"))
+    Err(DnsError::CommandFailed { program: program.to_owned(), action: action.to_owned(), status })
 }
 
 #[cfg(test)]
@@ -85,8 +85,8 @@ mod tests {
     #[test]
     fn only_a_complete_list_counts() {
         let entries = vec![Entry::Address([192, 0, 2, 1].into()), Entry::Owner("a".into())];
-        assert_eq!(parse_list("A 192.0.2.1\nTXT v=spf1 -all\nTXT \"skep-cluster=a\"\nend\n"), Ok(entries));
-        assert_eq!(parse_list("end\n"), Ok(Vec::new()));
+        assert_eq!(parse_list("A 192.0.2.1\nTXT v=spf1 -all\nTXT \"skep-cluster=a\"\nend\n").unwrap(), entries);
+        assert_eq!(parse_list("end\n").unwrap(), Vec::new());
         for wrong in ["", "A 192.0.2.1\n", "A what\nend\n"] {
             assert!(parse_list(wrong).is_err(), "{wrong}");
         }
@@ -101,10 +101,14 @@ mod tests {
         let written = Command::new("sh").args(["-c", "echo \"$1\" >$0 && chmod +x $0", &program, &script]).status();
         assert!(written.await.unwrap().success());
         let record = Record::example("-a_b", "key");
-        assert_eq!(change(&program, &record, Change::Add).await, Ok(()));
-        assert!(change(&program, &record, Change::Remove).await.unwrap_err().contains("cleanup has failed"));
+        change(&program, &record, Change::Add).await.unwrap();
+        assert!(
+            change(&program, &record, Change::Remove).await.unwrap_err().to_string().contains("cleanup has failed")
+        );
         let expected = "present _acme-challenge.example.com. -a_b key\ncleanup _acme-challenge.example.com. -a_b key\n";
         assert_eq!(std::fs::read_to_string(calls).unwrap(), expected);
-        assert!(change(&format!("{program}2"), &record, Change::Add).await.unwrap_err().contains("cannot run"));
+        assert!(
+            change(&format!("{program}2"), &record, Change::Add).await.unwrap_err().to_string().contains("cannot run")
+        );
     }
 }

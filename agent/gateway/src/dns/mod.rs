@@ -9,6 +9,7 @@ mod rfc2136;
 use std::time::Duration;
 
 use skep_backend::authority::{Account, AuthorityError};
+use skep_backend::way_in::DnsError;
 use skep_proto::model::dns_provider::DnsProvider;
 use skep_proto::model::gateway::explain_missing_dns;
 
@@ -45,7 +46,7 @@ impl<'a> Challenge<'a> {
     pub fn new(account: &'a Account<'_>, host: &str, value: &'a str) -> Result<Self, AuthorityError> {
         let missing = || AuthorityError::Dns(explain_missing_dns(host));
         let (settings, zone) = account.settings.dns_for(host).ok_or_else(missing)?;
-        let provider = DnsProvider::parse(&settings.provider).map_err(|why| AuthorityError::Dns(why.into()))?;
+        let provider = DnsProvider::parse(&settings.provider).map_err(|why| AuthorityError::Dns(why.to_string()))?;
         // RFC 8555 sections 7.1.4 and 8.4.
         let name = format!("_acme-challenge.{}", host.strip_prefix("*.").unwrap_or(host));
         let record = Record { zone, name, value, secret: &account.dns_secret.0 };
@@ -54,7 +55,7 @@ impl<'a> Challenge<'a> {
 
     /// Returns when the record has had its time to reach all name servers.
     pub async fn publish(&self) -> Result<(), AuthorityError> {
-        self.change(Change::Add).await.map_err(AuthorityError::Dns)?;
+        self.change(Change::Add).await.map_err(|error| AuthorityError::Dns(error.to_string()))?;
         tokio::time::sleep(self.wait).await;
         Ok(())
     }
@@ -62,11 +63,15 @@ impl<'a> Challenge<'a> {
     /// A record that stays proves nothing for another order, so a failure does not fail this one.
     pub async fn withdraw(&self) {
         if let Err(error) = self.change(Change::Remove).await {
-            tracing::warn!(record = self.record.name, error, "the record for DNS-01 was not removed");
+            tracing::warn!(
+                record = self.record.name,
+                error = error.to_string(),
+                "the record for DNS-01 was not removed"
+            );
         }
     }
 
-    async fn change(&self, change: Change) -> Result<(), String> {
+    async fn change(&self, change: Change) -> Result<(), DnsError> {
         let changed = async {
             match &self.provider {
                 DnsProvider::Rfc2136(server) => rfc2136::change(server, &self.record, change).await,
@@ -74,7 +79,7 @@ impl<'a> Challenge<'a> {
                 DnsProvider::Command(program) => command::change(program, &self.record, change).await,
             }
         };
-        let late = |_| format!("the DNS provider has not finished in {} s", TIMEOUT.as_secs());
+        let late = |_| DnsError::Timeout { seconds: TIMEOUT.as_secs() };
         tokio::time::timeout(TIMEOUT, changed).await.map_err(late)?
     }
 }

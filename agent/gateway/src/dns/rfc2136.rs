@@ -10,7 +10,7 @@ use hickory_proto::rr::rdata::TXT;
 use hickory_proto::rr::rdata::tsig::{self, TSIG};
 use hickory_proto::rr::{DNSClass, Name, RData, Record as WireRecord, RecordSet, RecordType};
 use ring::hmac;
-use skep_backend::way_in::{Update, Zone};
+use skep_backend::way_in::{DnsError, Update, Zone};
 use skep_proto::model::dns_provider::{TsigAlgorithm, TsigKey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,9 +21,8 @@ use super::{Change, Record, TTL};
 /// Seconds by which the clocks may differ (RFC 8945 section 10).
 const FUDGE: u16 = 300;
 const TIMEOUT: Duration = Duration::from_secs(20);
-const CHECK_KEY: &str = "check the key, the clocks, and that it is the zone's primary server";
 
-pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result<(), String> {
+pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
     let records = RecordSet::from(WireRecord::from_rdata(name(&record.name)?, TTL, text(record.value.to_owned())));
     let message = match change {
         Change::Add => update_message::append(records, name(record.zone)?, false, false),
@@ -33,7 +32,7 @@ pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result
 }
 
 /// The queries are signed too, since the key may select the server's view.
-pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry>, String> {
+pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry>, DnsError> {
     let (own, mut found) = (name(host)?, Vec::new());
     for kind in [RecordType::A, RecordType::AAAA, RecordType::TXT] {
         let mut query = Message::query();
@@ -41,7 +40,11 @@ pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry
         let answer = send(server, query, zone.secret).await?;
         let code = answer.metadata.response_code;
         if !(answer.metadata.authoritative && matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)) {
-            return Err(format!("the name server {server} does not answer for {host} ({code}): {CHECK_KEY}"));
+            return Err(DnsError::NotAuthoritative {
+                server: server.to_owned(),
+                host: host.to_owned(),
+                code: code.to_string(),
+            });
         }
         for record in answer.answers.iter().filter(|record| record.name == own) {
             found.extend(Entry::parse(&record.record_type().to_string(), &record.data.to_string())?);
@@ -50,7 +53,7 @@ pub async fn list(server: &str, zone: &Zone<'_>, host: &str) -> Result<Vec<Entry
     Ok(found)
 }
 
-pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -> Result<(), String> {
+pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -> Result<(), DnsError> {
     let mut answer = send(server, replacement(zone, host, update, &update.seen)?, zone.secret).await?;
     // The answers of a wildcard look like the name's own.
     if answer.metadata.response_code == ResponseCode::NXRRSet {
@@ -61,7 +64,7 @@ pub async fn write(server: &str, zone: &Zone<'_>, host: &str, update: &Update) -
 
 /// One message, which the server applies as a whole (section 3.7), and only if the name has exactly the addresses
 /// `present` and no alias (sections 2.4.2 and 2.4.3).
-fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<IpAddr>) -> Result<Message, String> {
+fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<IpAddr>) -> Result<Message, DnsError> {
     let (own, mut message) = (name(host)?, Message::query());
     message.metadata.op_code = OpCode::Update;
     message.add_zone(Query::query(name(zone.name)?, RecordType::SOA));
@@ -94,19 +97,20 @@ fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<
     Ok(message)
 }
 
-fn check_update(answer: &Message, server: &str, zone: &str, kinds: &str) -> Result<(), String> {
+fn check_update(answer: &Message, server: &str, zone: &str, kinds: &'static str) -> Result<(), DnsError> {
     let code = answer.metadata.response_code;
-    let advice = match code {
+    let (server, zone, text) = (server.to_owned(), zone.to_owned(), code.to_string());
+    Err(match code {
         ResponseCode::NoError => return Ok(()),
-        ResponseCode::YXRRSet | ResponseCode::NXRRSet => "somebody has just changed the name's records".to_owned(),
-        ResponseCode::NotAuth => CHECK_KEY.to_owned(),
-        _ => format!("check that the key may update {kinds} records there"),
-    };
-    Err(format!("the name server {server} refuses to update the zone {zone} ({code}): {advice}"))
+        ResponseCode::YXRRSet | ResponseCode::NXRRSet => DnsError::UpdateConflict { server, zone, code: text },
+        ResponseCode::NotAuth => DnsError::UpdateNotAuthorized { server, zone, code: text },
+        _ => DnsError::UpdateRefused { server, zone, code: text, kinds },
+    })
 }
 
-fn name(text: &str) -> Result<Name, String> {
-    Name::from_ascii(format!("{text}.")).map_err(|error| format!("{text} cannot be a name in DNS: {error}"))
+fn name(text: &str) -> Result<Name, DnsError> {
+    Name::from_ascii(format!("{text}."))
+        .map_err(|error| DnsError::InvalidName { text: text.to_owned(), error: error.into() })
 }
 
 fn text(value: String) -> RData {
@@ -115,13 +119,13 @@ fn text(value: String) -> RData {
 
 /// The signature of the answer is not checked. A forged one can hide a failure, or make a route's host seem free, but
 /// cannot choose what is written.
-async fn send(server: &str, message: Message, secret: &str) -> Result<Message, String> {
+async fn send(server: &str, message: Message, secret: &str) -> Result<Message, DnsError> {
     let key = TsigKey::parse(secret)?;
-    let signed =
-        sign(message, &key, name(&key.name)?).map_err(|error| format!("no DNS message can be made: {error}"))?;
+    let signed = sign(message, &key, name(&key.name)?).map_err(|error| DnsError::Encoding { error: error.into() })?;
     let answer = tokio::time::timeout(TIMEOUT, exchange(server, &signed)).await.unwrap_or_else(|late| Err(late.into()));
-    let answer = answer.map_err(|error| format!("the name server {server} does not answer: {error}"))?;
-    Message::from_vec(&answer).map_err(|error| format!("{server} is no name server: {error}"))
+    let answer = answer.map_err(|error| DnsError::ServerSilent { server: server.to_owned(), error })?;
+    Message::from_vec(&answer)
+        .map_err(|error| DnsError::NoNameServer { server: server.to_owned(), error: error.into() })
 }
 
 fn sign(mut message: Message, key: &TsigKey, signer: Name) -> Result<Vec<u8>, ProtoError> {

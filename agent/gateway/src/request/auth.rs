@@ -126,6 +126,6 @@ mod tests {
             let read = &Users::read(&format!("myName:{hash}")).unwrap().0["myName"];
             assert!(matches(read, b"myPassword") && !matches(read, b"myPasswore") && !matches(read, b""), "{hash}");
         }
-        assert!(Users::read("myName:myPassword").is_err_and(|error| !error.contains("myPassword")));
+        assert!(Users::read("myName:myPassword").is_err_and(|error| !error.to_string().contains("myPassword")));
     }
 }

@@ -162,7 +162,7 @@ impl Builder {
         let ServiceRoutes { served: routes, fault, closed, .. } =
             orders.as_ref().map(|orders| ServiceRoutes::of(&orders.labels)).unwrap_or_default();
         if let Some(error) = fault {
-            tracing::warn!(error, "the routes of a service cannot be read, and answer 503");
+            tracing::warn!(error = error.to_string(), "the routes of a service cannot be read, and answer 503");
         }
         let identity = forward_auth::identity_headers(&routes);
         let routes = routes.into_iter().map(|route| (route, false));

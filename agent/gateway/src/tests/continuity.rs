@@ -127,7 +127,7 @@ async fn a_port_that_is_taken_is_named() {
     let mut node = Node::new();
     let taken = std::net::TcpListener::bind(("127.0.0.1", node.ports[1])).unwrap();
     let error = node.client.apply(&node.orders, &node.view).await.unwrap_err();
-    assert_has(&error, &format!("cannot listen on port {}", node.ports[1]));
+    assert_has(&error.to_string(), &format!("cannot listen on port {}", node.ports[1]));
     drop(taken);
     node.serve(1, "http://a", "").await;
     assert_eq!(outcome(&node.get("a", "/", "").await), 1);

@@ -6,7 +6,7 @@ use skep_proto::model::container::{ContainerSpec, FileTarget};
 use skep_proto::model::kube::details::{DataRef, PodDetails};
 use skep_proto::model::session::{FileContent, FileId};
 use skep_proto::template::task::{ExpandError, TaskContext, expand_all};
-use skep_proto::template::{self, Functions, TemplateError};
+use skep_proto::template::{self, FunctionError, Functions, TemplateError};
 
 use crate::executor::files::Contents;
 use crate::executor::{ExecutorError, TaskUnit};
@@ -144,23 +144,24 @@ struct InFiles<'a> {
 }
 
 impl InFiles<'_> {
-    fn by_target(&self, kind: &str, target: &str) -> Result<String, String> {
-        let missing = || format!("{kind} target {target} not found");
+    fn by_target(&self, kind: &'static str, target: &str) -> Result<String, FunctionError> {
+        let missing = || FunctionError::NotFound { kind, target: target.to_owned() };
         let found = references(self.spec).find(|w| w.kind == kind && w.file.name == target).ok_or_else(missing)?;
         let content = self.contents.get(&found.id).ok_or_else(missing)?;
-        String::from_utf8(content.data.0.to_vec()).map_err(|_| format!("{kind} {target} is not text in UTF-8"))
+        String::from_utf8(content.data.0.to_vec())
+            .map_err(|_| FunctionError::NotText { kind, target: target.to_owned() })
     }
 }
 
 impl Functions for InFiles<'_> {
-    fn env(&self, name: &str) -> Result<String, String> {
+    fn env(&self, name: &str) -> Result<String, FunctionError> {
         let value = self.spec.env.iter().rev().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         Ok(value.unwrap_or_default().to_owned())
     }
-    fn secret(&self, target: &str) -> Result<String, String> {
+    fn secret(&self, target: &str) -> Result<String, FunctionError> {
         self.by_target("secret", target)
     }
-    fn config(&self, target: &str) -> Result<String, String> {
+    fn config(&self, target: &str) -> Result<String, FunctionError> {
         self.by_target("config", target)
     }
 }

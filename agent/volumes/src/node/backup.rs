@@ -252,8 +252,9 @@ impl NodeCopies {
                 "skep volume restore {} --target {} --as {} --from",
                 order.origin.volume, repository.target, order.name
             );
-            check_latest(all.backups.last(), &all.damaged, &command).map_err(TransferError::Permanent)?;
-            check_not_emptied(&all.backups, &command).map_err(TransferError::Permanent)?;
+            check_latest(all.backups.last(), &all.damaged, &command)
+                .map_err(|error| TransferError::Permanent(error.to_string()))?;
+            check_not_emptied(&all.backups, &command).map_err(|error| TransferError::Permanent(error.to_string()))?;
             backup = all.backups.pop().ok_or_else(none)?.id;
         }
         let job = Job::Restore { backup, into };

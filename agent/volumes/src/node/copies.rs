@@ -220,7 +220,7 @@ impl CopyStore for NodeCopies {
     ) -> Result<Box<dyn Follower>, TransferError> {
         // So that its age is shown while the owner is down.
         self.standby_copy(names).await?;
-        let owner = self.volumes.peers.channel(owner).map_err(TransferError::Connection)?;
+        let owner = self.volumes.peers.channel(owner).map_err(|error| TransferError::Connection(error.to_string()))?;
         let (lock, volumes) = (self.standbys.lock(names[0].clone()).await, self.volumes.runner.volumes.clone());
         Ok(Box::new(NodeFollower::open(volumes, names.to_vec(), epoch, owner, lock).await?))
     }

@@ -34,13 +34,19 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the creation of a plain container waits for the managers.
 const OWNERS_TIMEOUT: Duration = Duration::from_secs(3);
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PeerError {
+    #[error("the other node has no address on the WireGuard link")]
+    NoAddress,
+}
+
 /// Opens connections to other nodes.
 pub trait Peers: Send + Sync + 'static {
     /// The channel connects at its first use.
     ///
     /// # Errors
-    /// A text, while this node is in no cluster or the peer has no address.
-    fn channel(&self, peer: TransferPeer) -> Result<Channel, String>;
+    /// While this node is in no cluster or the peer has no address.
+    fn channel(&self, peer: TransferPeer) -> Result<Channel, PeerError>;
 
     /// `None` while this node is in no cluster.
     fn own_id(&self) -> Option<NodeId>;

@@ -126,7 +126,10 @@ impl Workers {
             requests
                 .try_send(PullRequest { volume: volume.clone(), ..PullRequest::default() })
                 .expect("the queue is empty");
-            match TransfersClient::new(self.peers.channel(peer)?).store(ReceiverStream::new(stream)).await {
+            match TransfersClient::new(self.peers.channel(peer).map_err(|error| error.to_string())?)
+                .store(ReceiverStream::new(stream))
+                .await
+            {
                 Ok(answers) => return Ok((requests, answers.into_inner())),
                 Err(status) if began.elapsed() > CONNECT_TIMEOUT || status.code() == Code::FailedPrecondition => {
                     return Err(status.message().to_owned());

@@ -129,7 +129,7 @@ impl VolumeStore for NodeVolumes {
     }
 
     async fn download(&self, name: &str, epoch: u64, from: TransferPeer) -> Result<Box<dyn Download>, TransferError> {
-        let source = self.peers.channel(from).map_err(TransferError::Connection)?;
+        let source = self.peers.channel(from).map_err(|error| TransferError::Connection(error.to_string()))?;
         let lock = self.locks.lock(name.to_owned()).await;
         Ok(Box::new(NodeDownload::open(self.runner.volumes.clone(), name, epoch, source, lock).await?))
     }

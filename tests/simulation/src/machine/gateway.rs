@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_agent::gateway::Gateway;
 use skep_backend::authority::{Account, Authority, AuthorityError, Window};
+use skep_backend::gateway::ProcessError;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
 use skep_proto::model::gateway::{GatewayOrders, GatewaySettings, RoutedService};
 use skep_proto::model::repository::Confidential;
@@ -30,7 +31,7 @@ pub struct Proxy {
 
 #[async_trait]
 impl Gateway for Proxy {
-    async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), String> {
+    async fn apply(&mut self, orders: &GatewayOrders, view: &NetworkView) -> Result<(), ProcessError> {
         let routed =
             view.endpoints.values().filter(|one| one.service.is_some_and(|id| orders.services.contains_key(&id)));
         let offered = BTreeSet::from_iter(routed.filter(|one| one.serving || one.is_canary).map(|one| one.task));

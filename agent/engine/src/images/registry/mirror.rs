@@ -15,21 +15,33 @@ pub struct Mirror {
     pub(super) host: String,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MirrorError {
+    #[error("invalid mirror: {text:?} must begin with https:// or http://")]
+    Scheme { text: String },
+    #[error("invalid mirror: {text:?} has a path, query or fragment, which mirrors cannot have")]
+    Path { text: String },
+    #[error("invalid mirror: username/password not allowed in URI")]
+    Login,
+    #[error("invalid mirror: {text:?} is not a valid URI")]
+    Host { text: String },
+}
+
 impl FromStr for Mirror {
-    type Err = String;
+    type Err = MirrorError;
 
     /// Accepts what dockerd does (moby `registry/config.go`, `ValidateMirror`).
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, MirrorError> {
         let Some((scheme @ ("http" | "https"), rest)) = text.split_once("://") else {
-            return Err(format!("invalid mirror: {text:?} must begin with https:// or http://"));
+            return Err(MirrorError::Scheme { text: text.to_owned() });
         };
         let host = rest.strip_suffix('/').unwrap_or(rest);
         if host.contains(['/', '?', '#']) {
-            return Err(format!("invalid mirror: {text:?} has a path, query or fragment, which mirrors cannot have"));
+            return Err(MirrorError::Path { text: text.to_owned() });
         }
         // Logs and `docker info` show the address.
         if host.contains('@') {
-            return Err("invalid mirror: username/password not allowed in URI".into());
+            return Err(MirrorError::Login);
         }
         if Reference::parse_untagged(&format!("{host}/a")).is_ok_and(|reference| reference.registry() == host) {
             return Ok(Self { tls: scheme == "https", host: host.to_owned() });
@@ -38,7 +50,7 @@ impl FromStr for Mirror {
         let is_name = !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         match is_name {
             true => Ok(Self { tls: scheme == "https", host: host.to_owned() }),
-            false => Err(format!("invalid mirror: {text:?} is not a valid URI")),
+            false => Err(MirrorError::Host { text: text.to_owned() }),
         }
     }
 }

@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use skep_backend::way_in::DnsError;
+
 const WINDOW: Duration = Duration::from_secs(300);
 /// The rest is left to certificates and to the user.
 const REQUESTS: usize = 900;
@@ -17,14 +19,13 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// The texts name no time, since they are stored whenever they change.
-    pub fn spend(&mut self, now: Instant) -> Result<(), &'static str> {
+    pub fn spend(&mut self, now: Instant) -> Result<(), DnsError> {
         self.spent.retain(|at| now < *at + WINDOW);
         if self.paused_until.is_some_and(|until| now < until) {
-            return Err("Cloudflare has asked for a pause between requests");
+            return Err(DnsError::CloudflarePause);
         }
         if self.spent.len() >= REQUESTS {
-            return Err("skep waits, to stay below Cloudflare's limit of requests in five minutes");
+            return Err(DnsError::CloudflareLimit);
         }
         self.spent.push_back(now);
         Ok(())

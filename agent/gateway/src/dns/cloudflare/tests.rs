@@ -77,7 +77,7 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
         (&first, Change::Remove),
         (&first, Change::Remove),
     ] {
-        assert_eq!(change(&base, record, step).await, Ok(()));
+        change(&base, record, step).await.unwrap();
     }
     let (id, name) = (format!("{:032x}", 1), "_acme-challenge.example.com");
     assert_eq!(*lock(&records), [json!({"id": id, "type": "TXT", "name": name, "content": "\"second\"", "ttl": 60})]);
@@ -87,9 +87,9 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
 async fn a_wrong_token_and_an_unknown_zone_are_named() {
     let (base, _) = start().await;
     let refused = change(&base, &Record::example("a", "wrong"), Change::Add).await;
-    assert_eq!(refused.unwrap_err(), "Cloudflare answers 403 Forbidden: Invalid access token");
+    assert_eq!(refused.unwrap_err().to_string(), "Cloudflare answers 403 Forbidden: Invalid access token");
     let unknown = change(&base, &Record { zone: "example.org", ..Record::example("a", "right") }, Change::Add).await;
-    assert!(unknown.unwrap_err().contains("no zone example.org"));
+    assert!(unknown.unwrap_err().to_string().contains("no zone example.org"));
 }
 
 #[tokio::test]
@@ -102,9 +102,9 @@ async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
     let new = std::net::IpAddr::from([192, 0, 2, 2]);
     let update = Update { addresses: [new].into(), owner: Some("own".into()), ..Update::default() };
     for _ in 0..2 {
-        assert_eq!(write(&base, &zone, name, &update).await, Ok(()));
+        write(&base, &zone, name, &update).await.unwrap();
     }
-    assert_eq!(list(&base, &zone, name).await, Ok(vec![Entry::Owner("own".into()), Entry::Address(new)]));
+    assert_eq!(list(&base, &zone, name).await.unwrap(), vec![Entry::Owner("own".into()), Entry::Address(new)]);
     let records = lock(&records);
     assert_eq!((&records[0], &records[2]["proxied"]), (&mail, &json!(true)));
 }
@@ -120,7 +120,7 @@ async fn a_name_inherits_the_proxy_of_its_nearest_wildcard() {
     let zone = Zone { name: "example.com", provider: crate::dns::DnsProvider::Cloudflare, secret: "right" };
     let update = Update { addresses: [[192, 0, 2, 2].into()].into(), owner: Some("own".into()), ..Update::default() };
     for (name, is_proxied) in [("shop", true), ("a.b", true), ("marked", true), ("a.open", false)] {
-        assert_eq!(write(&base, &zone, &format!("{name}.example.com"), &update).await, Ok(()));
+        write(&base, &zone, &format!("{name}.example.com"), &update).await.unwrap();
         assert_eq!(lock(&records).last().unwrap()["proxied"], is_proxied, "{name}");
     }
 }
@@ -128,8 +128,8 @@ async fn a_name_inherits_the_proxy_of_its_nearest_wildcard() {
 #[tokio::test]
 async fn no_request_follows_a_demand_for_a_pause() {
     let (base, records) = start().await;
-    assert!(change(&base, &Record::example("a", "hasty"), Change::Add).await.unwrap_err().contains("429"));
+    assert!(change(&base, &Record::example("a", "hasty"), Change::Add).await.unwrap_err().to_string().contains("429"));
     let refused = change(&base, &Record::example("a", "right"), Change::Add).await;
-    assert_eq!(refused.unwrap_err(), "Cloudflare has asked for a pause between requests");
+    assert_eq!(refused.unwrap_err().to_string(), "Cloudflare has asked for a pause between requests");
     assert!(lock(&records).is_empty());
 }

@@ -95,7 +95,7 @@ fn an_older_backup_does_not_pass_for_a_damaged_newest_one() {
     let refusal = format!(
         "backup {new} is damaged, and may be newer than backup {old}: to restore that one, name it with --from {old}"
     );
-    assert_eq!(check_latest(backups.last(), &damaged, "--from"), Err(refusal));
+    assert_eq!(check_latest(backups.last(), &damaged, "--from").unwrap_err().to_string(), refusal);
     assert!(check_latest(None, &damaged, "--from").is_err());
 }
 
