@@ -26,6 +26,7 @@ use http::HeaderMap;
 use http::header::HOST;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use skep_observe::notify::NotifyError;
 use skep_observe::observer::Observer;
 use skep_observe::overview::Audience;
 use skep_proto::model::{ServiceId, Timestamp};
@@ -45,7 +46,8 @@ pub use routes::api;
 const MAX_REQUEST: usize = 1 << 20;
 
 /// Sends a message to a webhook.
-pub type SendMessage = Arc<dyn Fn(String, serde_json::Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub type SendMessage =
+    Arc<dyn Fn(String, serde_json::Value) -> BoxFuture<'static, Result<(), NotifyError>> + Send + Sync>;
 
 /// What the daemon does for the dashboard.
 #[derive(Clone)]

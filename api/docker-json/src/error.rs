@@ -12,8 +12,8 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    pub fn bad_request(message: impl Into<String>) -> Self {
-        Self::Invalid(message.into())
+    pub fn bad_request(message: impl Display) -> Self {
+        Self::Invalid(message.to_string())
     }
 
     /// An invalid spec, with Swarm's prefix.

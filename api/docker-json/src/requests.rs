@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use skep_proto::model::FileKind;
 use skep_proto::model::{ConfigId, NetworkSpec, SecretId, ServiceSpec};
 
-use crate::{decode, spec};
+use crate::{RequestError, decode, spec};
 
 /// A service's spec (Engine API, `ServiceSpec`).
 pub fn service_spec(spec: &ServiceSpec) -> Value {
@@ -15,30 +15,30 @@ pub fn service_spec(spec: &ServiceSpec) -> Value {
 ///
 /// # Errors
 /// What is invalid, as text for the user.
-pub fn read_service_spec(mut shown: Value) -> Result<ServiceSpec, String> {
+pub fn read_service_spec(mut shown: Value) -> Result<ServiceSpec, RequestError> {
     each_reference(&mut shown, |kind, reference, _, id| {
         if reference.is_object() && reference.get(id).is_none_or(Value::is_null) {
             let none = if kind == FileKind::Secret { SecretId(0).to_string() } else { ConfigId(0).to_string() };
             reference[id] = Value::from(none);
         }
     });
-    let shape = decode::read(shown).map_err(|error| error.to_string())?;
-    spec::service::read(shape).map_err(|error| error.to_string())
+    let shape = decode::read(shown)?;
+    spec::service::read(shape)
 }
 
 /// Reads the body of `POST /networks/create` as a network of the cluster.
 ///
 /// # Errors
 /// What is invalid, as text for the user.
-pub fn read_network(name: &str, mut body: Value) -> Result<NetworkSpec, String> {
+pub fn read_network(name: &str, mut body: Value) -> Result<NetworkSpec, RequestError> {
     if let Some(map) = body.as_object_mut() {
         map.insert("Name".to_owned(), Value::from(name));
         map.entry("Driver").or_insert_with(|| Value::from("overlay"));
     }
-    let shape = decode::read(body).map_err(|error| error.to_string())?;
-    match spec::network::read(shape).map_err(|error| error.to_string())? {
+    let shape = decode::read(body)?;
+    match spec::network::read(shape)? {
         spec::network::NewNetwork::Cluster(spec) => Ok(spec),
-        spec::network::NewNetwork::Local(_) => Err("a network of a stack is an overlay".to_owned()),
+        spec::network::NewNetwork::Local(_) => Err(RequestError::bad_request("a network of a stack is an overlay")),
     }
 }
 

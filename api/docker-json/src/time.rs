@@ -35,16 +35,22 @@ pub fn parse_log_timestamp(text: &str) -> Option<u64> {
     u64::try_from(at.as_nanosecond()).ok()
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TimeError {
+    #[error("invalid value for time: {text}")]
+    Invalid { text: String },
+}
+
 /// Parses `since` and `until` of a query into nanoseconds: seconds with an optional fraction, or RFC 3339. `None` for
 /// an empty text or 0.
 ///
 /// # Errors
 /// A message with the text, for any other format.
-pub fn parse_time(text: &str) -> Result<Option<u64>, String> {
+pub fn parse_time(text: &str) -> Result<Option<u64>, TimeError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let wrong = || format!("invalid value for time: {text}");
+    let wrong = || TimeError::Invalid { text: text.to_owned() };
     if text.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
         let seconds: u64 = seconds.parse().map_err(|_| wrong())?;
@@ -60,7 +66,7 @@ pub fn parse_time(text: &str) -> Result<Option<u64>, String> {
 ///
 /// # Errors
 /// A message with the text, for any other format.
-pub fn parse_past_time(text: &str, now: Timestamp) -> Result<Timestamp, String> {
+pub fn parse_past_time(text: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
     if let Some(span) = parse_duration(text).filter(|_| text != "0") {
         let millis = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         return Ok(Timestamp(now.0.saturating_sub(millis)));

@@ -34,8 +34,8 @@ impl ApiError {
         Self { status, message: message.into() }
     }
 
-    pub(crate) fn bad_request(message: impl Into<String>) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, message)
+    pub(crate) fn bad_request(message: impl ToString) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message.to_string())
     }
 
     pub(crate) fn unauthorized(message: impl Into<String>) -> Self {

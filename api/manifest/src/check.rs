@@ -126,8 +126,8 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
     faults.extend(spec.task.placement.constraints.iter().filter_map(|text| check_constraint(text).err()));
     faults.extend(spec.task.placement.preferences.iter().filter_map(|text| check_preference(text).err()));
     faults.extend(skep_proto::model::protection::check::faults(spec));
-    faults.extend(skep_proto::model::route::check(spec).err());
-    faults.extend(spec.check_task_network().err());
+    faults.extend(skep_proto::model::route::check(spec).err().map(|error| error.to_string()));
+    faults.extend(spec.check_task_network().err().map(|error| error.to_string()));
     let mut networks = BTreeSet::new();
     for attachment in &spec.task.networks {
         if !networks.insert(&attachment.target) {
@@ -138,13 +138,13 @@ fn faults(spec: &ServiceSpec) -> Vec<String> {
         faults.push("a service on the host's network has no other network".into());
     }
     if faults.is_empty() {
-        faults.extend(settings::check_values(&spec.annotations.labels, None).err());
+        faults.extend(settings::check_values(&spec.annotations.labels, None).err().map(|error| error.to_string()));
     }
     // The API's own check finds the remaining problems.
     let has_images = !spec.task.containers.is_empty() && spec.task.containers.iter().all(|c| !c.image.is_empty());
     if faults.is_empty() && has_images {
         let read = requests::read_service_spec(requests::service_spec(spec));
-        faults.extend(read.and_then(|spec| validate::service(&spec).map_err(|error| error.to_string())).err());
+        faults.extend(read.and_then(|spec| validate::service(&spec)).err().map(|error| error.to_string()));
     }
     faults
 }

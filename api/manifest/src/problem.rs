@@ -173,13 +173,13 @@ impl Problems {
         self.files.get(file.0 as usize).map_or("", |f| &f.name)
     }
 
-    pub fn add(&mut self, location: SourceLocation, message: impl Into<String>) {
-        self.push(Problem { location, message: message.into(), kind: ProblemKind::Plain });
+    pub fn add(&mut self, location: SourceLocation, message: impl ToString) {
+        self.push(Problem { location, message: message.to_string(), kind: ProblemKind::Plain });
     }
 
     /// Adds the problem that an object refers to another one, or to a key of it, that does not exist.
-    pub fn add_missing(&mut self, location: SourceLocation, message: impl Into<String>) {
-        self.push(Problem { location, message: message.into(), kind: ProblemKind::Missing });
+    pub fn add_missing(&mut self, location: SourceLocation, message: impl ToString) {
+        self.push(Problem { location, message: message.to_string(), kind: ProblemKind::Missing });
     }
 
     fn push(&mut self, problem: Problem) {
@@ -232,7 +232,7 @@ impl Problems {
         if self.are_separate {
             self.push_warning(Problem { location, message: message.into(), kind: ProblemKind::RefusedIfNew });
         } else {
-            self.add(location, message);
+            self.add(location, message.into());
         }
     }
 

@@ -44,21 +44,28 @@ pub struct Stack {
     pub kept: Option<Box<skep_proto::model::stack::wanted::sources::Sources>>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SelectError {
+    #[error("only the services of a stack of Compose files can be applied alone")]
+    NotCompose,
+    #[error("the files have no service {key:?}, or it needs its --profile")]
+    UnknownService { key: String },
+}
+
 impl Stack {
     /// Keeps the services with these keys and those that they need. An apply leaves the others as they are.
     ///
     /// # Errors
     /// When no Compose file has such a service.
-    pub fn select(&mut self, keys: &[String]) -> Result<(), String> {
+    pub fn select(&mut self, keys: &[String]) -> Result<(), SelectError> {
         let (Some(checkout), []) = (&self.checkout, &self.objects[..]) else {
-            return Err("only the services of a stack of Compose files can be applied alone".into());
+            return Err(SelectError::NotCompose);
         };
         let mut others = BTreeMap::from_iter(self.parts.services.iter().map(|one| (&*one.spec.annotations.name, one)));
         let mut needed = Vec::new();
         for key in keys {
             let found = others.iter().find(|(_, service)| service.key == *key);
-            needed
-                .push(*found.ok_or_else(|| format!("the files have no service {key:?}, or it needs its --profile"))?.0);
+            needed.push(*found.ok_or_else(|| SelectError::UnknownService { key: key.clone() })?.0);
         }
         while let Some(name) = needed.pop() {
             let Some(service) = others.remove(name) else { continue };

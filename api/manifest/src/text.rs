@@ -1,26 +1,36 @@
 //! Decodes files: UTF-8, or UTF-16 as PowerShell's `>` writes it.
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("line {line} is not text in UTF-8: save the file as UTF-8")]
+    NotUtf8 { line: usize },
+    #[error("line {line} is not text in UTF-16: save the file as UTF-8")]
+    NotUtf16 { line: usize },
+    #[error("the file is UTF-32: save it as UTF-8")]
+    Utf32,
+}
+
 /// Reads text.
 ///
 /// # Errors
 /// The first invalid line, and how to fix it.
-pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
+pub fn decode(bytes: Vec<u8>) -> Result<String, DecodeError> {
     if let Some(decoded) = decode_utf16(&bytes) {
         return decoded;
     }
     String::from_utf8(bytes).map_err(|error| {
         let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
-        format!("line {line} is not text in UTF-8: save the file as UTF-8")
+        DecodeError::NotUtf8 { line }
     })
 }
 
 /// Decodes UTF-16. It starts with a byte order mark or, because the first character is ASCII, with a zero in one of the
 /// first two bytes (YAML 1.2, section 5.2).
-fn decode_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
+fn decode_utf16(bytes: &[u8]) -> Option<Result<String, DecodeError>> {
     let (is_little, start) = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Some(Err("the file is UTF-32: save it as UTF-8".to_owned()));
+            return Some(Err(DecodeError::Utf32));
         }
         [0xff, 0xfe, ..] => (true, 2),
         [0xfe, 0xff, ..] => (false, 2),
@@ -37,7 +47,7 @@ fn decode_utf16(bytes: &[u8]) -> Option<Result<String, String>> {
     let (mut text, mut line) = (String::with_capacity(bytes.len() / 2), 1);
     for read in char::decode_utf16(bytes[start..].chunks(2).map(unit)) {
         let Ok(read) = read else {
-            return Some(Err(format!("line {line} is not text in UTF-16: save the file as UTF-8")));
+            return Some(Err(DecodeError::NotUtf16 { line }));
         };
         line += usize::from(read == '\n');
         text.push(read);
@@ -62,9 +72,11 @@ mod tests {
 
     #[test]
     fn an_invalid_text_is_reported_with_its_line() {
-        assert!(decode(b"a\nCaf\xe9\n".to_vec()).unwrap_err().starts_with("line 2 is not text in UTF-8"));
-        assert!(decode(b"\xff\xfea\0\n\0b".to_vec()).unwrap_err().starts_with("line 2 is not text in UTF-16"));
-        assert!(decode(b"\xff\xfe\0\0a\0\0\0".to_vec()).unwrap_err().contains("UTF-32"));
+        assert!(decode(b"a\nCaf\xe9\n".to_vec()).unwrap_err().to_string().starts_with("line 2 is not text in UTF-8"));
+        assert!(
+            decode(b"\xff\xfea\0\n\0b".to_vec()).unwrap_err().to_string().starts_with("line 2 is not text in UTF-16")
+        );
+        assert!(decode(b"\xff\xfe\0\0a\0\0\0".to_vec()).unwrap_err().to_string().contains("UTF-32"));
         assert!(decode(vec![0; 100]).is_ok(), "the parser refuses zeros");
     }
 }

@@ -83,7 +83,8 @@ impl Leading {
                 let next = match deliver(document, webhook, &message).await {
                     Ok(()) => Webhook { undelivered: None, ..reported },
                     Err(error) => {
-                        let undelivered = webhook.undelivered.clone().or(Some(Undelivered { since: now, error }));
+                        let undelivered =
+                            webhook.undelivered.clone().or(Some(Undelivered { since: now, error: error.to_string() }));
                         Webhook { undelivered, ..webhook.clone() }
                     }
                 };
@@ -126,33 +127,48 @@ impl Leaderless {
     }
 }
 
+/// It never contains the URL, which may hold a token.
+#[derive(Debug, thiserror::Error)]
+pub enum NotifyError {
+    #[error("{0}")]
+    Client(reqwest::Error),
+    #[error("{}", skep_proto::chain(.0))]
+    Request(reqwest::Error),
+    #[error("the server answered {status}")]
+    Refused { status: StatusCode },
+}
+
 /// A receiver that refuses the message gets a short one in its place.
-async fn deliver(document: &Document, webhook: &Webhook, message: &Value) -> Result<(), String> {
+async fn deliver(document: &Document, webhook: &Webhook, message: &Value) -> Result<(), NotifyError> {
     let mut answer = post(&webhook.url, message).await;
     if answer.as_ref().is_ok_and(|status| REFUSALS.contains(status)) {
         answer = post(&webhook.url, &notifications::shortened(message)).await;
     }
     answer.and_then(judge).inspect_err(|error| {
-        tracing::warn!(webhook = document.name(), error, "a notification was not delivered; it is sent again");
+        tracing::warn!(
+            webhook = document.name(),
+            error = error.to_string(),
+            "a notification was not delivered; it is sent again"
+        );
     })
 }
 
 /// POST of a message. The error does not name the address, which may contain a secret.
-pub async fn send(url: &str, message: &Value) -> Result<(), String> {
+pub async fn send(url: &str, message: &Value) -> Result<(), NotifyError> {
     post(url, message).await.and_then(judge)
 }
 
-fn judge(status: StatusCode) -> Result<(), String> {
-    if status.is_success() { Ok(()) } else { Err(format!("the server answered {status}")) }
+fn judge(status: StatusCode) -> Result<(), NotifyError> {
+    if status.is_success() { Ok(()) } else { Err(NotifyError::Refused { status }) }
 }
 
-async fn post(url: &str, message: &Value) -> Result<StatusCode, String> {
+async fn post(url: &str, message: &Value) -> Result<StatusCode, NotifyError> {
     let client = reqwest::Client::builder()
         .timeout(TIMEOUT)
         .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .build()
-        .map_err(|error| error.without_url().to_string())?;
+        .map_err(|error| NotifyError::Client(error.without_url()))?;
     let request = client.post(url).header("content-type", "application/json").body(message.to_string());
-    Ok(request.send().await.map_err(|error| skep_proto::chain(&error.without_url()))?.status())
+    Ok(request.send().await.map_err(|error| NotifyError::Request(error.without_url()))?.status())
 }

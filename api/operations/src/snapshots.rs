@@ -62,7 +62,7 @@ impl Backend {
         let mut node = node.to_owned();
         if node.is_empty() {
             let found = self.snapshots().await?.find(volume, name, "");
-            node = found.map_err(ControlError::FailedPrecondition)?.node;
+            node = found.map_err(ControlError::failed_precondition)?.node;
         }
         let call = SnapshotCall::Remove { volume: volume.to_owned(), name: name.to_owned() };
         self.ask_node(&self.control()?.node(&node).await?.node, &call).await.map(drop)

@@ -156,7 +156,7 @@ impl Shell {
         let options = Options { stored: values.variables, domain: values.domain, ..options };
         let mut stack = skep_manifest::read(&inputs, &options, self).map_err(|problems| problems.to_string())?;
         if !flags.service.is_empty() {
-            stack.select(&flags.service)?;
+            stack.select(&flags.service).map_err(|error| error.to_string())?;
         }
         stack
             .checkout

@@ -106,7 +106,7 @@ fn why_unprotected(app: &App, name: &str, labels: &Labels, (driver, options): (&
     }
     let mut labels = labels.clone();
     settings::normalise(&mut labels, settings::Object::Volume);
-    protection::check::read(&labels).err()
+    protection::check::read(&labels).err().map(|error| error.to_string())
 }
 
 /// Warnings for a container of Compose whose volumes ask for backups or standbys in vain.

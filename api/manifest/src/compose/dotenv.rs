@@ -8,6 +8,7 @@ use super::interpolate::{Interpolation, Variables};
 use super::variables::value_of;
 use crate::problem::{FileId, Problems, SourceLocation};
 use crate::text;
+use crate::text::DecodeError;
 
 /// Maximum size of a file, in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -162,7 +163,7 @@ fn is_escaped_quote(text: &str) -> bool {
 ///
 /// # Errors
 /// The line of an invalid value, and how to fix it.
-pub fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
+pub fn decode(mut bytes: Vec<u8>) -> Result<String, DecodeError> {
     // Lines of old Macintosh editors end with a carriage return alone.
     if !bytes.contains(&b'\n') && !bytes.contains(&0) {
         bytes.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
@@ -170,7 +171,7 @@ pub fn decode(mut bytes: Vec<u8>) -> Result<String, String> {
     text::decode(bytes.clone()).or_else(|_| {
         let is_garbled = |line: &[u8]| !line.trim_ascii_start().starts_with(b"#") && std::str::from_utf8(line).is_err();
         match bytes.split(|byte| *byte == b'\n').position(is_garbled) {
-            Some(line) => Err(format!("line {} is not text in UTF-8: save the file as UTF-8", line + 1)),
+            Some(line) => Err(DecodeError::NotUtf8 { line: line + 1 }),
             None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         }
     })
@@ -230,7 +231,7 @@ mod tests {
     #[test]
     fn values_must_be_utf8_and_comments_need_not() {
         assert!(decode(b"# Caf\xe9\nA=1\n".to_vec()).is_ok());
-        assert!(decode(b"# Caf\xe9\nA=Caf\xe9\n".to_vec()).unwrap_err().contains("save the file as UTF-8"));
+        assert!(decode(b"# Caf\xe9\nA=Caf\xe9\n".to_vec()).unwrap_err().to_string().contains("save the file as UTF-8"));
     }
 
     #[test]

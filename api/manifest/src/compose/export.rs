@@ -16,21 +16,21 @@ use skep_proto::model::task_network::SHARED_NETWORK;
 use skep_proto::reference::full_image;
 use skep_proto::reference::without_digest;
 
-use crate::export::{Export, VNI_OPTION};
+use crate::export::{Export, ExportError, Obstacle, VNI_OPTION};
 use crate::stack::{IMAGE_LABEL, STACK_LABEL};
 use crate::yaml_text::{self, Dollar};
 
 ///
 /// # Errors
 /// One line for each field that a Compose file cannot express.
-pub fn export(from: &Export<'_>) -> Result<String, String> {
+pub fn export(from: &Export<'_>) -> Result<String, ExportError> {
     let mut writer =
         Writer { from, networks: BTreeMap::new(), volumes: Map::new(), files: BTreeMap::new(), problems: Vec::new() };
     let mut services = Map::new();
     for (name, spec) in &from.services {
         match name.strip_prefix(&format!("{}_", from.stack)) {
             Some(key) if !key.is_empty() => drop(services.insert(key.to_owned(), writer.service(name, spec))),
-            _ => writer.problems.push(format!("service {name}: its name does not begin with {}_", from.stack)),
+            _ => writer.problems.push(Obstacle::ForeignName { name: name.clone(), stack: from.stack.to_owned() }),
         }
     }
     let mut file =
@@ -52,7 +52,7 @@ pub fn export(from: &Export<'_>) -> Result<String, String> {
         }
     }
     if !writer.problems.is_empty() {
-        return Err(writer.problems.join("\n"));
+        return Err(ExportError::Obstacles(writer.problems));
     }
     Ok(yaml_text::write(&Value::Object(file), Dollar::Doubled))
 }
@@ -92,7 +92,7 @@ struct Writer<'a> {
     volumes: Map<String, Value>,
     /// Name in the cluster, by (`secrets` or `configs`, key).
     files: BTreeMap<(String, String), String>,
-    problems: Vec<String>,
+    problems: Vec<Obstacle>,
 }
 
 /// Removes a field whose name may contain dots.
@@ -168,7 +168,7 @@ impl Writer<'_> {
         }
         let mut left = Vec::new();
         leaves(&spec, &mut Vec::new(), &mut left);
-        let of = |path: String| format!("service {name}: {path} cannot be written in a Compose file");
+        let of = |path: String| Obstacle::ComposeField { name: name.to_owned(), path };
         self.problems.extend(left.into_iter().map(of));
         out
     }
@@ -368,7 +368,7 @@ impl Writer<'_> {
             let mut left = Vec::new();
             leaves(&mount, &mut Vec::new(), &mut left);
             self.problems
-                .extend(left.into_iter().map(|p| format!("mount {target}: {p} cannot be written in a Compose file")));
+                .extend(left.into_iter().map(|p| Obstacle::MountField { target: target.to_string(), path: p }));
             mounts.push(written);
         }
         if !mounts.is_empty() {
@@ -398,7 +398,7 @@ impl Writer<'_> {
         if let Some(other) = self.volumes.insert(key.to_owned(), volume.clone())
             && other != volume
         {
-            self.problems.push(format!("volume {name} is mounted with different options"));
+            self.problems.push(Obstacle::VolumeOptions { name: name.to_string() });
         }
     }
 

@@ -204,7 +204,7 @@ fn a_selected_service_brings_what_it_needs() {
     let file = "services: {web: {image: a, depends_on: [api]}, api: {image: a, volumes_from: [db]}, db: {image: a}, \
                 cron: {image: a, depends_on: [web]}}";
     let mut stack = read(&[("a.yml", file)], &[], &fake::options()).unwrap();
-    assert!(stack.select(&["wbe".into()]).unwrap_err().starts_with("the files have no service \"wbe\""));
+    assert!(stack.select(&["wbe".into()]).unwrap_err().to_string().starts_with("the files have no service \"wbe\""));
     stack.select(&["web".into()]).unwrap();
     assert_eq!(
         (stack.parts.services.len(), stack.parts.directives.inactive),

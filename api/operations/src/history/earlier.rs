@@ -22,7 +22,7 @@ pub(super) fn notice() -> LogBatch {
 impl Backend {
     /// Does not follow.
     pub(super) fn logs_of_earlier_release(&self, node: &Node, query: &HistoryQuery) -> Result<Batches, RemoteError> {
-        let pattern = query.check().map_err(RemoteError::Refused)?;
+        let pattern = query.check().map_err(|error| RemoteError::Refused(error.to_string()))?;
         let tail = query.tail.filter(|_| pattern.is_none() && query.until.is_none());
         let wanted = LogQuery {
             stdout: true,

@@ -124,7 +124,7 @@ impl Backend {
 
     /// This manager's own state: the history must also be readable while there is no leader.
     fn state_for(&self, query: &HistoryQuery) -> Result<Arc<dyn ClusterState>, ControlError> {
-        query.check().map_err(ControlError::InvalidArgument)?;
+        query.check().map_err(ControlError::invalid_argument)?;
         Ok(self.control()?.state())
     }
 }

@@ -32,7 +32,7 @@ pub fn routes(node: &Rc<Node>, files: &mut Files<'_>, problems: &mut Problems) -
             Value::Mapping(_) => long_form(one, &label, files, problems),
             Value::Scalar { .. } | Value::Sequence(_) => [(label, text(one, "a route", problems))].into(),
         };
-        labels.extend(checked(own, |labels| route::read(labels).map(drop), one, problems));
+        labels.extend(checked(own, route::read, one, problems));
     }
     labels
 }
@@ -62,7 +62,7 @@ pub fn autoscale(node: &Node, problems: &mut Problems) -> Labels {
             .map(|(key, count)| (format!("{AUTOSCALE_LABEL}.{key}"), count.trim().to_owned()))
             .into()
     };
-    checked(labels, |labels| Autoscale::read(labels).map(drop), node, problems)
+    checked(labels, Autoscale::read, node, problems)
 }
 
 /// Reads `true`, or a mapping.
@@ -74,7 +74,7 @@ pub fn canary(node: &Node, problems: &mut Problems) -> Labels {
     };
     let steps = settings::find(CANARY_STEPS_LABEL).map_or("", |setting| setting.default);
     labels.entry(CANARY_STEPS_LABEL.to_owned()).or_insert_with(|| steps.to_owned());
-    checked(labels, |labels| CanaryRules::read(labels).map(drop), node, problems)
+    checked(labels, CanaryRules::read, node, problems)
 }
 
 /// `none` is the word of the flags `--route` and `--autoscale`.
@@ -143,12 +143,12 @@ fn headers(node: &Node, what: &str, problems: &mut Problems) -> String {
 }
 
 /// None of the labels if they are wrong, so that the mistake is reported once, with its line.
-fn checked(
+fn checked<T, E: ToString>(
     mut labels: Labels,
-    check: fn(&Labels) -> Result<(), String>,
+    check: fn(&Labels) -> Result<T, E>,
     node: &Node,
     problems: &mut Problems,
 ) -> Labels {
     settings::normalise(&mut labels, Object::Service);
-    check(&labels).map(|()| labels).map_err(|why| problems.add(node.location, why)).unwrap_or_default()
+    check(&labels).map(|_| labels).map_err(|why| problems.add(node.location, why)).unwrap_or_default()
 }

@@ -28,7 +28,7 @@ use skep_proto::reference::{full_image, without_digest};
 use super::extension;
 use super::meta::DEFAULT;
 use super::workload::Kind;
-use crate::export::{Export, Exported};
+use crate::export::{Export, ExportError, Exported, Obstacle};
 use crate::reader::{self, Input, NoDisk, Options};
 use crate::stack::IMAGE_LABEL;
 use crate::yaml_text::{self, Dollar};
@@ -37,19 +37,19 @@ use crate::yaml_text::{self, Dollar};
 ///
 /// # Errors
 /// One line for each setting that cannot be written.
-pub fn export(from: &Export<'_>) -> Result<Exported, String> {
+pub fn export(from: &Export<'_>) -> Result<Exported, ExportError> {
     let mut services = Vec::new();
     let mut problems = Vec::new();
     for (name, seen) in &from.services {
         let shown = as_written(seen);
         match requests::read_service_spec(shown.clone()) {
             Ok(spec) if name.starts_with(&format!("{}_", from.stack)) => services.push((spec, shown)),
-            Ok(_) => problems.push(format!("service {name}: its name does not begin with {}_", from.stack)),
-            Err(reason) => problems.push(format!("service {name}: {reason}")),
+            Ok(_) => problems.push(Obstacle::ForeignName { name: name.clone(), stack: from.stack.to_owned() }),
+            Err(reason) => problems.push(Obstacle::InvalidSpec { name: name.clone(), reason }),
         }
     }
     if !problems.is_empty() {
-        return Err(problems.join("\n"));
+        return Err(ExportError::Obstacles(problems));
     }
     let mut writer = Writer::new(from, &services);
     for (spec, _) in &services {
@@ -64,7 +64,7 @@ pub fn export(from: &Export<'_>) -> Result<Exported, String> {
     for (index, (spec, shown)) in services.iter().enumerate() {
         let name = &spec.annotations.name;
         let Some(found) = found.services.get(name) else {
-            return Err(format!("service {name}: its manifest makes no service"));
+            return Err(ExportError::NoService { name: name.clone() });
         };
         let Some(patch) = extension::difference(&writer.seen(found), &canonical(shown)) else { continue };
         let mut members = Vec::new();
@@ -84,10 +84,10 @@ pub fn export(from: &Export<'_>) -> Result<Exported, String> {
         let left = extension::difference(&again.unwrap_or_default(), &canonical(shown));
         let mut members = Vec::new();
         leaves(&left.unwrap_or_default(), &mut Vec::new(), &mut members);
-        problems.extend(members.iter().map(|path| format!("service {name}: {path} cannot be written in a manifest")));
+        problems.extend(members.iter().map(|path| Obstacle::ManifestField { name: name.clone(), path: path.clone() }));
     }
     if !problems.is_empty() {
-        return Err(problems.join("\n"));
+        return Err(ExportError::Obstacles(problems));
     }
     let mut text = yaml_text::comment(&format!("skep apply --stack {} -f FILE", from.stack));
     text.extend(writer.warnings.iter().chain(&notes).map(|line| yaml_text::comment(line)));
@@ -111,13 +111,13 @@ pub fn export(from: &Export<'_>) -> Result<Exported, String> {
     Ok(Exported { text, warnings: writer.warnings })
 }
 
-fn read_again(from: &Export<'_>, documents: &[Value]) -> Result<Wanted, String> {
+fn read_again(from: &Export<'_>, documents: &[Value]) -> Result<Wanted, ExportError> {
     let texts: Vec<String> = documents.iter().map(|document| yaml_text::write(document, Dollar::Plain)).collect();
     let input = Input { name: "export".to_owned(), text: texts.join("---\n"), directory: "/".into() };
     let options = Options { stack: Some(from.stack.to_owned()), ..Options::default() };
     let inputs = [input];
     let opened = reader::open(&inputs, &options, &NoDisk).of_cluster().within(from.cluster.clone());
-    let stack = opened.read(&[]).map_err(|problems| problems.to_string())?;
+    let stack = opened.read(&[])?;
     Ok(Wanted::from(&stack))
 }
 

@@ -212,7 +212,9 @@ impl<'a> Resolver<'a> {
         };
         let labels = self.labels((ingress, main), rule, name, problems)?;
         let whole = ingress.route(rule, name, 80).into_iter().chain(labels.clone()).collect();
-        let routes = route::read(&whole).inspect_err(|why| problems.add_missing(rule.location, why))?;
+        let routes = route::read(&whole)
+            .inspect_err(|why| problems.add_missing(rule.location, why))
+            .map_err(|error| error.to_string())?;
         if self.objects.known.lacks_filters && routes.iter().any(|own| own.forward_auth().is_some() || own.needs_dns())
         {
             return Err("auth-url and certificates for wildcards need this release on all nodes".into());
@@ -362,7 +364,7 @@ impl Ingress {
 fn read_trial(mut labels: Labels) -> Result<Vec<route::Route>, String> {
     labels.extend([(key("trial", "group"), "trial".into()), (key("trial", "tls"), "none".into())]);
     normalise(&mut labels, Object::Service);
-    route::read(&labels).map_err(|why| why.replace("the label skep.route.trial", "the rule"))
+    route::read(&labels).map_err(|why| why.to_string().replace("the label skep.route.trial", "the rule"))
 }
 
 impl Rule {

@@ -185,7 +185,9 @@ pub fn choose_intact<'a>(
             !damaged.iter().any(|other| is_id(id) && other.id.starts_with(id)),
             "backup {id} is damaged: choose another"
         ),
-        None => check_latest(chosen, damaged, option).map_err(|why| anyhow::anyhow!("{}", printable(&why)))?,
+        None => {
+            check_latest(chosen, damaged, option).map_err(|why| anyhow::anyhow!("{}", printable(&why.to_string())))?
+        }
     }
     Ok(chosen)
 }

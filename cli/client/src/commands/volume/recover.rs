@@ -122,7 +122,7 @@ async fn find(args: &RestoreArgs, client: &Client) -> anyhow::Result<(RecoveryRe
                 let what = format!("the snapshot {name} of {}", time(found.at));
                 return Ok((request(Origin { volume, target: String::new(), name: found.name }, found.node), what));
             }
-            Err(why) if !backup::is_id(name) => bail!("{}", printable(&why)),
+            Err(why) if !backup::is_id(name) => bail!("{}", printable(&why.to_string())),
             Err(_) => {}
         }
     }

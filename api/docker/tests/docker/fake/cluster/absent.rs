@@ -9,7 +9,7 @@ use skep_backend::authority::{Account, Authority, AuthorityError, Window};
 use skep_backend::control::Resolve;
 use skep_backend::protection::{Content, Repositories};
 use skep_backend::stacks::PinImages;
-use skep_backend::way_in::{Records, Update, WayInClient, Zone};
+use skep_backend::way_in::{DnsError, ProbeError, Records, Update, WayInClient, Zone};
 use skep_identity::{Dialer, Stream};
 use skep_manager::rpc::Listener;
 use skep_manager::rpc::tunnel::Tunnel;
@@ -104,13 +104,13 @@ impl Authority for Absent {
 
 #[async_trait]
 impl WayInClient for Absent {
-    async fn probe(&self, _: IpAddr, _: &GatewaySettings) -> Result<(), String> {
+    async fn probe(&self, _: IpAddr, _: &GatewaySettings) -> Result<(), ProbeError> {
         unreachable!("{UNUSED}")
     }
-    async fn read(&self, _: &Zone<'_>, _: &str) -> Result<Records, String> {
+    async fn read(&self, _: &Zone<'_>, _: &str) -> Result<Records, DnsError> {
         unreachable!("{UNUSED}")
     }
-    async fn write(&self, _: &Zone<'_>, _: &str, _: &Update) -> Result<(), String> {
+    async fn write(&self, _: &Zone<'_>, _: &str, _: &Update) -> Result<(), DnsError> {
         unreachable!("{UNUSED}")
     }
 }

@@ -75,7 +75,7 @@ pub fn translate(
     // The ids of secrets and configs are still the Swarm's, which need not fit here.
     let mut checked = spec.clone();
     each_reference(&mut checked, |_, reference, _, id| reference[id] = json!(SecretId(1).to_string()));
-    validate::service(&read_service_spec(checked).map_err(anyhow::Error::msg)?)?;
+    validate::service(&read_service_spec(checked)?)?;
     Ok(spec)
 }
 
