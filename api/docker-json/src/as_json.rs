@@ -39,7 +39,7 @@ impl AsJson for ServiceSpec {
     }
 
     fn from_json(json: Value) -> Result<Self, String> {
-        read_service_spec(json)
+        read_service_spec(json).map_err(|error| error.to_string())
     }
 }
 
@@ -52,7 +52,7 @@ impl AsJson for NetworkSpec {
 
     fn from_json(json: Value) -> Result<Self, String> {
         let name = json["Name"].as_str().unwrap_or_default().to_owned();
-        read_network(&name, json)
+        read_network(&name, json).map_err(|error| error.to_string())
     }
 }
 

@@ -33,7 +33,8 @@ pub fn check(request: &Request) -> Result<(), StackError> {
     if !is_stack_name(name) {
         return invalid(format!("{name:?} is not a valid name of a stack"));
     }
-    request.wanted.directives.protection.iter().try_for_each(Policy::check).map_err(StackError::Invalid)?;
+    let checked = request.wanted.directives.protection.iter().try_for_each(Policy::check);
+    checked.map_err(|error| StackError::Invalid(error.to_string()))?;
     if services.len() > MAX_SERVICES {
         let count = services.len();
         return invalid(format!("the files have {count} services, the limit is {MAX_SERVICES}: apply them in parts"));

@@ -123,7 +123,8 @@ fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source,
         branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment, ..
     } = request;
     // Beside SSH it is for submodules and Git LFS.
-    if !password.is_empty() && !matches!(GitAddress::parse(url)?.scheme, GitScheme::Https | GitScheme::Ssh) {
+    let parse = || GitAddress::parse(url).map_err(|error| error.to_string());
+    if !password.is_empty() && !matches!(parse()?.scheme, GitScheme::Https | GitScheme::Ssh) {
         return Err("a password or token is sent only over https://".to_owned());
     }
     if !ssh_key.is_empty() && !ssh_key.contains("PRIVATE KEY-----") {
@@ -160,7 +161,7 @@ pub fn address(source: &Source) -> Result<GitAddress, String> {
         return Err(format!("{:?} is no branch", source.branch));
     }
     let branch = if source.branch.is_empty() { String::new() } else { format!("?branch={}", source.branch) };
-    let address = GitAddress::parse(&format!("{}{branch}", source.url))?;
+    let address = GitAddress::parse(&format!("{}{branch}", source.url)).map_err(|error| error.to_string())?;
     let is_user = source.user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     match address.scheme {
         GitScheme::Ssh if !is_user || source.user.starts_with('-') => {

@@ -89,7 +89,7 @@ impl SettingsChange {
         }
         match &self.users {
             Some(users) if users.0.len() > MAX_PATTERNS * MAX_TEXT => Err("the list of users is too long".to_owned()),
-            Some(users) => Users::read(&users.0).map(drop),
+            Some(users) => Users::read(&users.0).map(drop).map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }

@@ -60,10 +60,9 @@ pub const CANCELLED: &str = "it was cancelled";
 pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy: Policy) -> Result<(), StackError> {
     let (state, work) = (control.current_state().await?, control.protect()?.points());
     require_managers(&*state)?;
-    policy
-        .check()
-        .and_then(|()| work.next_run(&BackupHistory::default(), &policy.protection()))
-        .map_err(StackError::Invalid)?;
+    policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
+    let next_run = work.next_run(&BackupHistory::default(), &policy.protection());
+    next_run.map_err(|error| StackError::Invalid(error.to_string()))?;
     if policy.is_on && !policy.protection().target.is_empty() {
         work.access(&policy.protection().target, points::REPOSITORY)?;
     }
@@ -331,6 +330,6 @@ fn no_stack(stack: &str) -> StackError {
     StackError::NotFound(format!("nothing found in stack: {stack}"))
 }
 
-fn failed(why: impl Into<String>) -> StackError {
-    ControlError::FailedPrecondition(why.into()).into()
+fn failed(why: impl ToString) -> StackError {
+    ControlError::FailedPrecondition(why.to_string()).into()
 }

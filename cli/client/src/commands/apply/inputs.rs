@@ -377,7 +377,7 @@ fn text(bytes: Vec<u8>) -> Result<String, String> {
     if bytes.len() > yaml::MOST_BYTES {
         return Err(format!("the file has more than {} bytes: split it", yaml::MOST_BYTES));
     }
-    skep_manifest::text::decode(bytes)
+    skep_manifest::text::decode(bytes).map_err(|error| error.to_string())
 }
 
 /// The Compose file of a directory and its override file (Compose Specification, "Compose file").
