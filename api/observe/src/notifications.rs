@@ -31,7 +31,8 @@ const MIN_PERIOD: u64 = 10;
 /// Creates a webhook.
 ///
 /// # Errors
-/// For an address that is not one of HTTP, a name that is taken, and those of [`ControlPlane::put_document`].
+/// For an address that is not one of HTTP, a name that is taken, and those of
+/// [`skep_backend::Documents::put_document`].
 pub async fn add(control: &dyn ControlPlane, name: &str, url: &str, every: u64) -> Result<(), ControlError> {
     let is_address = ["https://", "http://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
     if !is_address || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
@@ -63,7 +64,7 @@ pub fn list(state: &dyn ClusterState) -> Vec<(std::sync::Arc<Document>, Webhook)
 }
 
 /// # Errors
-/// When there is no such webhook, and those of [`ControlPlane::remove_document`].
+/// When there is no such webhook, and those of [`skep_backend::Documents::remove_document`].
 pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), ControlError> {
     let found = control.current_state().await?.document(&Kind::Webhook.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "webhook", reference: name.to_owned() })?;
@@ -73,7 +74,8 @@ pub async fn remove(control: &dyn ControlPlane, name: &str) -> Result<(), Contro
 /// Stores what was reported.
 ///
 /// # Errors
-/// When the webhook was changed or removed concurrently, and those of [`ControlPlane::put_document`].
+/// When the webhook was changed or removed concurrently, and those of
+/// [`skep_backend::Documents::put_document`].
 pub async fn store(control: &dyn ControlPlane, old: &Document, webhook: &Webhook) -> Result<(), ControlError> {
     control.put_document(Draft::update(old, webhook).into_document()).await.map(drop)
 }

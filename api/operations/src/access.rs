@@ -52,7 +52,7 @@ impl Token {
 /// Creates a token, and returns its text, which cannot be read again. Those that have expired are removed.
 ///
 /// # Errors
-/// For a name that is taken or invalid, and those of [`ControlPlane::put_document`].
+/// For a name that is taken or invalid, and those of [`skep_backend::Documents::put_document`].
 pub async fn create_token(
     control: &dyn ControlPlane,
     name: &str,
@@ -100,7 +100,7 @@ pub fn tokens(state: &dyn ClusterState) -> Vec<Token> {
 }
 
 /// # Errors
-/// When there is no such token, and those of [`ControlPlane::remove_document`].
+/// When there is no such token, and those of [`skep_backend::Documents::remove_document`].
 pub async fn remove_token(control: &dyn ControlPlane, name: &str) -> Result<(), ControlError> {
     let found = control.current_state().await?.document(&Kind::Token.path("", name));
     let found = found.ok_or_else(|| ControlError::NotFound { kind: "token", reference: name.to_owned() })?;

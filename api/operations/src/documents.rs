@@ -16,7 +16,7 @@ enum Write {
 }
 
 /// # Errors
-/// When there is no such document or it can be read, and those of [`ControlPlane::remove_document`].
+/// When there is no such document or it can be read, and those of [`skep_backend::Documents::remove_document`].
 pub async fn discard(control: &dyn ControlPlane, path: &str) -> Result<(), ControlError> {
     let write = decide(&*control.current_state().await?, path)?;
     match write {

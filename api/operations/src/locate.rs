@@ -18,7 +18,7 @@ impl Backend {
     /// Finds a container by id, unique prefix of one, or name.
     ///
     /// # Errors
-    /// Those of [`ControlPlane::locate_container`].
+    /// Those of [`skep_backend::ControlPlane::locate_container`].
     pub async fn locate_container(&self, reference: &str) -> Result<Location, ControlError> {
         match self.engine.container(reference).await {
             Err(EngineError::NoSuchContainer(_)) => self.locate_elsewhere(reference).await,
@@ -64,7 +64,7 @@ impl Backend {
     /// Finds an exec session by its id, which starts with its container's id.
     ///
     /// # Errors
-    /// Those of [`ControlPlane::locate_container`].
+    /// Those of [`skep_backend::ControlPlane::locate_container`].
     pub async fn locate_exec(&self, id: &str) -> Result<Location, ControlError> {
         match (self.engine.exec(id).await, ContainerId::prefix_of_exec(id)) {
             (Err(EngineError::NoSuchExec(_)), Some(container)) => self.locate_elsewhere(container).await,
@@ -76,7 +76,7 @@ impl Backend {
     /// label it is always the same one, whose build cache then helps.
     ///
     /// # Errors
-    /// Those of [`ControlPlane::node`]; also when no node with the label is ready for work.
+    /// Those of [`skep_backend::ControlPlane::node`]; also when no node with the label is ready for work.
     pub async fn locate_node(&self, reference: &str) -> Result<Location, ControlError> {
         let control = self.control()?;
         let id = match reference.split_once('=') {

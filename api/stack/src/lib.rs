@@ -1,8 +1,9 @@
 //! Applies of stacks: a manager decides what changes and writes it, and the leader judges the release.
 //!
 //! ```text
-//! skep apply, dashboard -> stacks.rs -> decide.rs (the core) -> transactions.rs: release, revision and services in the store
-//!                                                               planner.rs: the leader asks the core for verdict and undo
+//! skep apply, dashboard -> stacks.rs -> decide.rs:       asks the core for the plan and the changes
+//!                                       transactions.rs: writes the release, its revision and the changes
+//!                                       planner.rs:      on the leader, asks the core for the verdict and the undo
 //! ```
 
 mod amendment;

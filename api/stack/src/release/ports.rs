@@ -85,7 +85,7 @@ pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, chang
     for change in changes {
         let Object::Service { spec, .. } = &mut change.wanted else { continue };
         let Some(routes) = state.service_named(&change.name).and_then(|old| answered.get(&old.id)) else { continue };
-        let pages = Page::all(&spec).filter(|page| routes.contains(&page.route)).collect();
+        let pages = Page::all(spec).filter(|page| routes.contains(&page.route)).collect();
         if let Some(update) = &mut spec.update {
             update.awaited_pages = pages;
         }

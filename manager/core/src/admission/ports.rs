@@ -1,4 +1,4 @@
-//! Checks published ports against the table of their [`owners`].
+//! Checks published ports against the table of their owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 

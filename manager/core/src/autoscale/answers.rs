@@ -2,7 +2,7 @@
 //!
 //! | observation | the update fails |
 //! |---|---|
-//! | a new task answers 500 for a page that the old task served | after [`GRACE`] |
+//! | a new task answers 500 for a page that the old task served | after `GRACE` |
 //! | it answers 502, 503 or 504, or not at all, as programs do while they start | after its start timeout |
 //! | visitors get clearly more errors than in the minute before the update | at once |
 //!

@@ -176,8 +176,8 @@ fn unscaled_digest(spec: &ServiceSpec) -> Base64 {
     Base64(digest(&spec))
 }
 
-/// The [`unscaled_digest`]s of the specs that the cluster may give a service by itself, by autoscaling or by a rollback.
-/// An apply replaces those too.
+/// Identifies the specs that the cluster may give a service by itself, by autoscaling or by a rollback. An apply replaces
+/// such a spec as it does the one that the user saw.
 pub fn successors(service: &Service) -> Vec<Base64> {
     let Service { spec, previous, update_status, canary, .. } = service;
     let is_rolling_out = update_status.as_ref().is_none_or(|status| status.state == UpdateState::Updating);
