@@ -121,7 +121,12 @@ fn docker_compose_1_29_builds_a_project_and_runs_it() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("docker-compose.yml"), EARLIER).unwrap();
     std::fs::write(dir.path().join("Dockerfile"), "FROM busybox:test\nRUN echo made >/made\n").unwrap();
-    let ask = |arguments: &[&str]| run(&lab, Command::new(&program).arg("--no-ansi"), dir.path(), arguments);
+    // It builds by running `docker`, which the tests keep outside of the PATH.
+    let docker = skep_tests::docker_program().with_file_name("");
+    let path = format!("{}:{}", docker.display(), std::env::var("PATH").unwrap());
+    let ask = |arguments: &[&str]| {
+        run(&lab, Command::new(&program).arg("--no-ansi").env("PATH", &path), dir.path(), arguments)
+    };
 
     ask(&["up", "--detach"]);
     let listed = ask(&["ps"]);
