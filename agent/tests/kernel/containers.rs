@@ -89,7 +89,7 @@ fn config(words: &[&str]) -> ContainerConfig {
     id[4..8].copy_from_slice(&number.to_be_bytes());
     ContainerConfig {
         id: ContainerId(id),
-        name: format!("c{number}"),
+        name: format!("n{number}"),
         spec: ContainerSpec {
             image: "box".into(),
             args: words.iter().map(|w| (*w).to_owned()).collect(),

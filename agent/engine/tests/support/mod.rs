@@ -76,7 +76,7 @@ impl Node {
         id[4..8].copy_from_slice(&number.to_be_bytes());
         ContainerConfig {
             id: ContainerId(id),
-            name: format!("c{number}"),
+            name: format!("n{number}"),
             spec: ContainerSpec { args: words.iter().map(|w| (*w).to_owned()).collect(), ..ContainerSpec::default() },
             resources: Resources::default(),
             cgroup: Default::default(),
