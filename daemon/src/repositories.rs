@@ -1,4 +1,4 @@
-//! Deploys a commit: git checks it out, and `skep apply` reads it in a process of its own.
+//! Makes a release of a commit: git checks it out, and a process of its own reads it, has it built, and proposes it.
 //!
 //! That process has the checkout as its root directory, no privileges and no environment, so a repository can name no
 //! file and no variable of the manager. It reaches the cluster through a socket that has the stack's rights. It
@@ -19,7 +19,7 @@ use skep_operations::Backend;
 use skep_proto::git::{GitAddress, GitScheme};
 use skep_proto::model::follow::{ApplyFlags, Cause, Commit, Follow};
 use skep_proto::text::printable;
-use skep_stack::follow::{Deployer, Failure, Head, Order, Report, address, deploy_key};
+use skep_stack::follow::{Deployer, Failure, Head, LookError, Order, Report, address, deploy_key};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::process::Command;
@@ -57,7 +57,7 @@ impl Repositories {
         Self { checkouts, keys, api, backend }
     }
 
-    async fn apply(
+    async fn read(
         &self,
         follow: &Follow,
         order: &Order,
@@ -78,7 +78,7 @@ impl Repositories {
         skep_io::task::spawn(skep_docker::serve(listener, api, stop, Duration::ZERO));
 
         let mut command = Command::new("/proc/self/exe");
-        command.arg0("skep").arg("apply-commit").arg("--root").arg(root);
+        command.arg0("skep").arg("propose-commit").arg("--root").arg(root);
         command.env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
         child.stdin.take().expect("it is piped").write_all(&serde_json::to_vec(order)?).await?;
@@ -87,7 +87,7 @@ impl Repositories {
         Ok(match failure {
             Some(Failure { cause: cause @ Cause::Build { .. }, text }) => Some(Failure::new(cause, output + &text)),
             None if !status.success() => {
-                Some(Failure::new(Cause::Interrupted, format!("{output}its apply ended with {status}")))
+                Some(Failure::new(Cause::Interrupted, format!("{output}the process that reads it ended with {status}")))
             }
             failure => failure,
         })
@@ -108,27 +108,27 @@ async fn forward(output: impl AsyncRead + Unpin, reports: &Sender<Report>) -> io
 
 #[async_trait]
 impl Deployer for Repositories {
-    async fn head(&self, follow: &Follow) -> Result<Head, String> {
-        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys).map_err(local)?);
-        let access = access(follow, &address, &keys.0).map_err(local)?;
+    async fn head(&self, follow: &Follow) -> Result<Head, LookError> {
+        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys)?);
+        let access = access(follow, &address, &keys.0)?;
         let commit = timeout(HEAD_TIMEOUT, branch_head(&address, &access, &keys.0)).await;
-        let commit = commit.map_err(|_| "the server does not answer")?.map_err(|error| explained(&error))?;
-        Ok(Head { commit, known_hosts: fs::read_to_string(keys.0.join("known_hosts")).map_err(local)? })
+        let commit = commit.map_err(|_| LookError::Silent)?.map_err(|error| LookError::Git(explained(&error)))?;
+        Ok(Head { commit, known_hosts: fs::read_to_string(keys.0.join("known_hosts"))? })
     }
 
-    async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, String> {
-        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys).map_err(local)?);
-        let access = access(follow, &address, &keys.0).map_err(local)?;
+    async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, LookError> {
+        let (address, keys) = (address(&follow.source)?, Scratch::below(&self.keys)?);
+        let access = access(follow, &address, &keys.0)?;
         let listed = timeout(HEAD_TIMEOUT, other_branches(&address, &access, &keys.0)).await;
-        listed.map_err(|_| "the server does not answer")?.map_err(|error| explained(&error))
+        listed.map_err(|_| LookError::Silent)?.map_err(|error| LookError::Git(explained(&error)))
     }
 
-    async fn deploy(&self, follow: &Follow, mut order: Order, reports: Sender<Report>) -> Result<(), Failure> {
-        let of_leader = |error| Failure::new(Cause::Interrupted, local(error));
+    async fn propose(&self, follow: &Follow, mut order: Order, reports: Sender<Report>) -> Result<(), Failure> {
+        let of_leader = |error| Failure::new(Cause::Interrupted, LookError::Local(error).to_string());
         let too_long = |what: &str, limit: Duration| {
             Failure::new(Cause::Limit, format!("{what} took more than {} minutes", limit.as_secs() / 60))
         };
-        let address = address(&follow.source).map_err(|why| Failure::new(Cause::Fetch, why))?;
+        let address = address(&follow.source).map_err(|why| Failure::new(Cause::Fetch, why.to_string()))?;
         let keys = Scratch::below(&self.keys).map_err(of_leader)?;
         let work = Scratch::below(&self.checkouts).map_err(of_leader)?;
         let (access, root) = (access(follow, &address, &keys.0).map_err(of_leader)?, work.0.join("root"));
@@ -146,7 +146,7 @@ impl Deployer for Repositories {
         }
         order.commit = Commit { id: commit, author: short(&author), subject: short(&subject) };
         reports.send(Report::Fetched(order.commit.clone())).await.map_err(io::Error::other).map_err(of_leader)?;
-        let applied = timeout(APPLY_TIMEOUT, self.apply(follow, &order, &root, &reports)).await;
+        let applied = timeout(APPLY_TIMEOUT, self.read(follow, &order, &root, &reports)).await;
         let failure = applied.map_err(|_| too_long("its builds and its apply", APPLY_TIMEOUT))?.map_err(of_leader)?;
         failure.map_or(Ok(()), Err)
     }
@@ -227,11 +227,6 @@ fn explained(error: &GitError) -> String {
         None if text.contains("certificate") => format!("{text}: name the server's authority with --ca-file"),
         None => printable(&text).into_owned(),
     }
-}
-
-#[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn local(error: io::Error) -> String {
-    format!("the leader cannot check it out: {error}")
 }
 
 fn short(text: &str) -> String {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use skep_proto::model::{NetworkSpec, ServiceSpec};
 
+use crate::RequestError;
 use crate::requests::{network_create, read_network, read_service_spec, service_spec};
 
 pub trait AsJson: Sized {
@@ -15,8 +16,8 @@ pub trait AsJson: Sized {
     fn to_json(&self) -> Self::Json;
 
     /// # Errors
-    /// What is invalid, as text for the user.
-    fn from_json(json: Self::Json) -> Result<Self, String>;
+    /// For an invalid spec.
+    fn from_json(json: Self::Json) -> Result<Self, RequestError>;
 }
 
 /// # Errors
@@ -38,8 +39,8 @@ impl AsJson for ServiceSpec {
         service_spec(self)
     }
 
-    fn from_json(json: Value) -> Result<Self, String> {
-        read_service_spec(json).map_err(|error| error.to_string())
+    fn from_json(json: Value) -> Result<Self, RequestError> {
+        read_service_spec(json)
     }
 }
 
@@ -50,9 +51,9 @@ impl AsJson for NetworkSpec {
         network_create(self)
     }
 
-    fn from_json(json: Value) -> Result<Self, String> {
+    fn from_json(json: Value) -> Result<Self, RequestError> {
         let name = json["Name"].as_str().unwrap_or_default().to_owned();
-        read_network(&name, json).map_err(|error| error.to_string())
+        read_network(&name, json)
     }
 }
 
@@ -63,7 +64,7 @@ impl<T: AsJson> AsJson for (T, T) {
         (self.0.to_json(), self.1.to_json())
     }
 
-    fn from_json((first, second): Self::Json) -> Result<Self, String> {
+    fn from_json((first, second): Self::Json) -> Result<Self, RequestError> {
         Ok((T::from_json(first)?, T::from_json(second)?))
     }
 }
@@ -75,10 +76,10 @@ impl<T: AsJson> AsJson for BTreeMap<String, T> {
         self.iter().map(|(name, value)| (name.clone(), value.to_json())).collect()
     }
 
-    fn from_json(json: Self::Json) -> Result<Self, String> {
+    fn from_json(json: Self::Json) -> Result<Self, RequestError> {
         let read = |(name, json)| match T::from_json(json) {
             Ok(value) => Ok((name, value)),
-            Err(why) => Err(format!("{name}: {why}")),
+            Err(why) => Err(RequestError::bad_request(format_args!("{name}: {why}"))),
         };
         json.into_iter().map(read).collect()
     }

@@ -1,7 +1,10 @@
 //! Hands a request to the core, which decides the apply (`manager/core/src/apply`), and words its answer. Pure.
 
+use std::fmt::Display;
+
 use skep_backend::apply::{Apply, Proposal, Remarks, SpecRules};
 use skep_backend::state::ClusterState;
+use skep_docker_json::RequestError;
 use skep_docker_json::as_json::AsJson;
 use skep_docker_json::credentials::Credentials;
 use skep_docker_json::plan::Shown;
@@ -99,14 +102,14 @@ impl SpecRules for Request {
     }
 }
 
-fn invalid(kind: &str, name: &str, why: &str) -> Refusal {
+fn invalid(kind: &str, name: &str, why: &dyn Display) -> Refusal {
     Refusal { about: name.to_owned(), message: format!("the {kind} {name}: {why}") }
 }
 
 /// Reads a spec as `POST /services/create` does. Each container gets the credentials for its own image only.
-fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, String> {
+fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, RequestError> {
     let mut spec = ServiceSpec::from_json(spec.to_json())?;
-    validate::service(&spec).map_err(|error| error.to_string())?;
+    validate::service(&spec)?;
     let headers = request.credentials.get(&spec.annotations.name).into_iter().chain([&request.user_credentials]);
     let all: Vec<Credentials> = headers.filter_map(|header| Credentials::from_header(header)).collect();
     for container in &mut spec.task.containers {
@@ -114,7 +117,7 @@ fn service(spec: &ServiceSpec, request: &Request) -> Result<ServiceSpec, String>
     }
     match encode(&spec).len() {
         bytes if bytes > ServiceSpec::MAX_BYTES => {
-            Err(format!("its spec has {bytes} bytes: put large data into a config"))
+            Err(RequestError::bad_request(format_args!("its spec has {bytes} bytes: put large data into a config")))
         }
         _ => Ok(spec),
     }

@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use skep_backend::apply::Apply;
 use skep_backend::state::ClusterState;
-use skep_manifest::stack::STACK_LABEL;
 use skep_operations::Backend;
-use skep_proto::labels::REVISION_LABEL;
+use skep_proto::model::document::Kind;
 use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{ServiceSpec, sent_files};
@@ -22,14 +21,11 @@ pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
 
 /// The same, each with one of its stacks.
 pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
-    let configs = state.configs();
-    let labels = configs.iter().map(|config| &config.spec.annotations.labels);
-    let stacks =
-        labels.filter(|labels| labels.contains_key(REVISION_LABEL)).filter_map(|labels| labels.get(STACK_LABEL));
-    let histories =
-        BTreeSet::from_iter(stacks).into_iter().filter_map(|stack| crate::revisions::history(state, stack).ok());
-    histories
-        .flat_map(|history| history.revisions)
+    let releases = state.documents(&Kind::Release.prefix()).into_iter().map(|one| one.namespace().to_owned());
+    let stacks = releases.chain(crate::earlier::configs::stacks(state).map(|(stack, _)| stack));
+    BTreeSet::from_iter(stacks)
+        .into_iter()
+        .flat_map(|stack| crate::revisions::readable(state, &stack))
         .flat_map(|revision| of_stack(&revision.pinned()).into_iter().zip(std::iter::repeat(revision.wanted.name)))
         .collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! skep apply, dashboard -> stacks.rs -> decide.rs:       asks the core for the plan and the changes
-//!                                       transactions.rs: writes the release, its revision and the changes
+//!                                       transactions.rs: writes the release with its specs, and the changes
 //!                                       planner.rs:      on the leader, asks the core for the verdict and the undo
 //! ```
 

@@ -10,7 +10,7 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
 
-use crate::release::{StoredRelease, replaced};
+use crate::release::{StoredRelease, replaced, upkeep};
 use crate::{earlier, kept_images};
 
 /// Time between two looks at an apply of an earlier manager that waits.
@@ -21,7 +21,11 @@ pub struct Releases;
 
 impl StackPlanner for Releases {
     fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
-        let (kinds, mut sums) = ([Kind::Release, Kind::Apply, Kind::Target], BTreeMap::<String, u64>::new());
+        let (kinds, mut sums) =
+            ([Kind::Release, Kind::ReleasePart, Kind::Apply, Kind::Target], BTreeMap::<String, u64>::new());
+        for (stack, id) in earlier::configs::stacks(&**state) {
+            *sums.entry(stack).or_default() ^= id as u64;
+        }
         for document in kinds.iter().flat_map(|kind| state.documents(&kind.prefix())) {
             // With the id, since a sum of versions alone can repeat.
             let sum = sums.entry(document.namespace().to_owned()).or_default();
@@ -38,7 +42,13 @@ impl StackPlanner for Releases {
     fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan {
         let (actions, next) = match earlier::plan(&**state, stack, now) {
             Some(actions) => (actions, Some(now.after(POLL))),
-            None => state.plan_releases(stack, replaced::read, now),
+            None => match state.plan_releases(stack, replaced::read, now) {
+                (_, None) => {
+                    let (steps, next) = upkeep::plan(&**state, stack, now);
+                    (steps.into_iter().map(Action::from).collect(), next)
+                }
+                of_open_releases => of_open_releases,
+            },
         };
         let recheck_at = next.into_iter().chain(earlier::next_expiry(&**state, stack).filter(|at| *at > now)).min();
         // An apply has pinned its images.

@@ -1,44 +1,74 @@
-//! Reads and writes the stored form of revisions.
-//!
-//! A revision is stored as compressed JSON, in as many configs as it needs. They have the stack's label, so
-//! that `docker stack rm` removes them. Clients of earlier releases read and write them too.
-//!
-//! An incomplete apply of an [earlier manager](crate::earlier) has left no revision, but an *attempt*: the stack as it
-//! may be now, in the same format and with the label `REVISION-COUNT`. The next apply removes it.
+//! Reads a stack's history from its releases.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::sync::Arc;
 
-use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
-use skep_backend::apply::{Base64, FileContent, History};
+use skep_backend::apply::History;
+use skep_backend::release::Field;
+use skep_backend::release::as_configs::ShownConfig;
 use skep_backend::state::ClusterState;
 use skep_docker_json::stack::RevisionJson;
-use skep_docker_json::visible::REVISION_LABEL;
-use skep_manifest::stack::STACK_LABEL;
-use skep_proto::labels::{FAILED_LABEL, PART_LABEL};
-use skep_proto::model::Config;
+use skep_proto::labels::FAILED_LABEL;
+use skep_proto::model::Labels;
 use skep_proto::model::stack::release::{Cause, Release};
-use skep_proto::model::stack::revision::{Revision, config_name};
+use skep_proto::model::stack::revision::Revision;
 use skep_proto::model::stack::wanted::Wanted;
 
 use crate::StackError;
-use crate::release::StoredRelease;
+use crate::earlier::configs::{self, Configs};
+use crate::release::{StoredRelease, packing};
 use crate::unsettled::{self, blend};
 
-/// Bytes per part: below the limit of a config's content.
-const PART_BYTES: usize = 900 * 1024;
-/// Limit for an unpacked revision.
-const MAX_BYTES: u64 = 256 << 20;
+pub struct PackedRevision {
+    /// `None` if a part is missing, as after an interrupted apply.
+    pub bytes: Option<Vec<u8>>,
+    pub is_marked_failed: bool,
+    /// The names under which clients can remove it.
+    pub configs: Vec<String>,
+}
 
+impl PackedRevision {
+    fn of(one: &StoredRelease) -> Option<Self> {
+        let is_marked_failed = is_marked_failed(&one.release.specs.as_ref()?.config.labels);
+        Some(Self { bytes: one.unpack(Field::Specs), is_marked_failed, configs: ShownConfig::names(one) })
+    }
+}
+
+/// # Errors
+/// For a damaged release. A plan without it would take its changes for manual ones.
 pub fn history(state: &dyn ClusterState, stack: &str) -> Result<History, StackError> {
-    let mut history = read(state.configs().into_iter().filter(|config| config.spec.annotations.is_of(stack)))?;
-    let releases = StoredRelease::all(state, stack).into_iter().map(|one| one.release);
-    add_verdicts(&mut history, &Vec::from_iter(releases.filter(|one| one.written.is_some() || one.state.is_open())));
+    let (stored, earlier) =
+        (StoredRelease::each(state, stack).collect::<Result<Vec<_>, _>>()?, Configs::of(state, stack));
+    let all = packed(&stored, &earlier);
+    let mut history = History { numbers: all.keys().copied().collect(), ..History::default() };
+    for (number, PackedRevision { bytes, is_marked_failed, configs }) in all {
+        let unreadable = |why| {
+            let command = format!("skep config rm {}", configs.join(" "));
+            StackError::Invalid(format!(
+                "revision {number} of the stack cannot be read ({why}); `{command}` removes it"
+            ))
+        };
+        let revision = bytes.map(|bytes| unpack(&bytes)).transpose().map_err(unreadable)?;
+        history.revisions.extend(revision.map(|revision| Revision { failed: is_marked_failed, ..revision }));
+    }
+    history.left = earlier.attempt(history.last_number()).map(|attempt| attempt.wanted);
+    history.obsolete = earlier.attempts.into_values().flatten().collect();
+    if let Some(last) = history.revisions.last_mut() {
+        last.is_partly_replaced = history.left.is_some();
+    }
+    add_verdicts(&mut history, &Vec::from_iter(stored.into_iter().map(|one| one.release).filter(Release::has_begun)));
     history.unsettled = history.last_wanted().map(|last| unsettled::specs(last, state)).unwrap_or_default();
     Ok(history)
+}
+
+/// The revisions that can be read, without their verdicts.
+pub fn readable(state: &dyn ClusterState, stack: &str) -> Vec<Revision> {
+    let all = packed(&Vec::from_iter(StoredRelease::each(state, stack).flatten()), &Configs::of(state, stack));
+    all.into_values().filter_map(|one| unpack(&one.bytes?).ok()).collect()
+}
+
+fn packed(stored: &[StoredRelease], earlier: &Configs) -> BTreeMap<u64, PackedRevision> {
+    let in_configs = earlier.revisions.iter().map(|(number, own)| (*number, configs::join(own)));
+    in_configs.chain(stored.iter().filter_map(|one| Some((one.release.number, PackedRevision::of(one)?)))).collect()
 }
 
 fn add_verdicts(history: &mut History, releases: &[Release]) {
@@ -50,14 +80,14 @@ fn add_verdicts(history: &mut History, releases: &[Release]) {
         revision.state = Some(state.clone());
     }
     if releases.iter().rfind(|one| one.revision == history.last_number()).is_some_and(is_partly_written) {
-        history.attempt = history.attempt.take().or_else(|| partly_written(history));
+        history.left = history.left.take().or_else(|| partly_written(history));
     }
     // A later release was planned with the undo in mind, and its revision says so.
     let newest = releases.last().map(|last| last.number);
     for release in releases {
         let undo = release.state.failure().map(|failure| &failure.undo);
         if let Some(undo) = undo.filter(|undo| undo.is_being_written() || undo.apply > newest) {
-            history.attempt = undone(history, release.revision, &undo.restored);
+            history.left = undone(history, release.revision, &undo.restored);
         }
     }
 }
@@ -95,144 +125,50 @@ fn undone(history: &History, failed: u64, restored: &BTreeSet<String>) -> Option
     Some(wanted)
 }
 
-fn read(configs: impl Iterator<Item = Arc<Config>>) -> Result<History, StackError> {
-    let (mut history, mut attempts) = (History::default(), BTreeMap::<(u64, u64), Vec<_>>::new());
-    for config in configs {
-        let Some(label) = config.spec.annotations.labels.get(REVISION_LABEL) else { continue };
-        let attempt = label.split_once('-').and_then(|(after, count)| after.parse().ok().zip(count.parse().ok()));
-        if let Ok(number) = label.parse() {
-            history.configs.entry(number).or_default().push(config);
-        } else if let Some(key) = attempt {
-            attempts.entry(key).or_default().push(config);
-        }
-    }
-    for (number, configs) in &history.configs {
-        let unreadable = |why| {
-            let names: Vec<&str> = configs.iter().map(|config| config.spec.annotations.name.as_str()).collect();
-            let command = format!("skep config rm {}", names.join(" "));
-            StackError::Invalid(format!(
-                "revision {number} of the stack cannot be read ({why}); `{command}` removes it"
-            ))
-        };
-        history.revisions.extend(unpack(configs).map_err(unreadable)?);
-    }
-    let after = history.last_number();
-    let mut newest = attempts.range((after, 0)..=(after, u64::MAX)).rev();
-    // One that cannot be read must not block the stack. The next apply removes it.
-    history.attempt = newest.find_map(|(_, configs)| unpack(configs).ok().flatten()).map(|found| found.wanted);
-    history.obsolete = attempts.into_values().flatten().collect();
-    if let Some(last) = history.revisions.last_mut() {
-        last.is_partly_replaced = history.attempt.is_some();
-    }
-    Ok(history)
-}
-
 fn is_partly_written(release: &Release) -> bool {
     release.pending > 0 || release.state.failure().is_some_and(|failure| failure.cause == Cause::Incomplete)
 }
 
-/// `None` if a part is missing, as after an interrupted apply.
-fn unpack(configs: &[Arc<Config>]) -> Result<Option<Revision>, serde_json::Error> {
-    let (mut parts, mut total, mut failed) = (BTreeMap::new(), None, false);
-    for config in configs {
-        let labels = &config.spec.annotations.labels;
-        let Some((index, of)) = labels.get(PART_LABEL).and_then(|part| part.split_once('/')) else { continue };
-        if let (Ok(index), Ok(of)) = (index.parse::<usize>(), of.parse::<usize>()) {
-            parts.insert(index, &config.spec.data[..]);
-            total = Some(of);
-            failed |= labels.get(FAILED_LABEL).is_some_and(|value| value == "true");
-        }
-    }
-    if total != Some(parts.len()) {
-        return Ok(None);
-    }
-    let (packed, mut plain) = (parts.into_values().collect::<Vec<_>>().concat(), Vec::new());
-    GzDecoder::new(packed.as_slice()).take(MAX_BYTES).read_to_end(&mut plain).map_err(serde_json::Error::io)?;
-    let RevisionJson(revision) = serde_json::from_slice(&plain)?;
-    Ok(Some(Revision { failed, ..revision }))
+/// Clients up to 0.4.0 judge a revision themselves, and label its config.
+pub fn is_marked_failed(labels: &Labels) -> bool {
+    labels.get(FAILED_LABEL).is_some_and(|value| value == "true")
 }
 
-/// The configs that store a revision, with their names.
-pub fn pack(revision: Revision) -> Vec<(String, FileContent)> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let (stack, number) = (revision.wanted.name.clone(), revision.number);
-    let plain = serde_json::to_vec(&RevisionJson(revision)).expect("a revision has no key that is not text");
-    let packed = std::io::Write::write_all(&mut encoder, &plain).and_then(|()| encoder.finish());
-    let packed = packed.expect("writing to memory cannot fail");
-    let total = packed.len().div_ceil(PART_BYTES);
-    let config = |(part, index): (&[u8], usize)| {
-        let labels = [
-            (STACK_LABEL, stack.clone()),
-            (REVISION_LABEL, number.to_string()),
-            (PART_LABEL, format!("{index}/{total}")),
-        ];
-        let labels = labels.map(|(key, value)| (key.to_owned(), value)).into();
-        (config_name(&stack, number, index), FileContent { labels, template_driver: None, data: Base64(part.to_vec()) })
-    };
-    packed.chunks(PART_BYTES).zip(1..).map(config).collect()
+pub fn pack(revision: Revision) -> Vec<u8> {
+    packing::pack(&RevisionJson(revision))
+}
+
+pub fn unpack(bytes: &[u8]) -> Result<Revision, serde_json::Error> {
+    packing::unpack(bytes).map(|RevisionJson(revision)| revision)
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
     use skep_docker_json::as_json::AsJson;
-    use skep_proto::model::stack::revision::are_same;
+    use skep_proto::model::FileKind;
+    use skep_proto::model::stack::revision::{are_same, config_name};
     use skep_proto::model::stack::wanted::{FileWanted, origin_key};
-    use skep_proto::model::{Annotations, ConfigId, ConfigSpec, FileKind, Meta};
 
     use super::*;
 
-    fn revision(number: u64, noise: usize) -> Revision {
-        // Incompressible text, so that several parts are needed.
-        let mut seed = 1_u64;
-        let mut next = || {
-            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            char::from(b'!' + u8::try_from(seed >> 33 & 63).unwrap())
-        };
-        let text: String = (0..noise).map(|_| next()).collect();
+    fn revision(number: u64, label: &str) -> Revision {
         let task = json!({"ContainerSpec": {"Image": "x"}});
-        let spec = AsJson::from_json(json!({"Name": "demo_web", "Labels": {"x": text}, "TaskTemplate": task})).unwrap();
+        let spec =
+            AsJson::from_json(json!({"Name": "demo_web", "Labels": {"x": label}, "TaskTemplate": task})).unwrap();
         let services = BTreeMap::from([("demo_web".to_owned(), spec)]);
         let wanted = Wanted { name: "demo".into(), services, ..Wanted::default() };
         Revision { number, at: "2026-01-01T00:00:00Z".into(), wanted, ..Revision::default() }
     }
 
-    fn stored(revision: &Revision) -> Vec<Arc<Config>> {
-        let config = |(name, content): (String, FileContent)| {
-            let annotations = Annotations { name, labels: content.labels };
-            let spec = ConfigSpec { annotations, data: content.data.0.into(), templating: None };
-            Arc::new(Config { id: ConfigId(0), meta: Meta::default(), spec })
-        };
-        pack(revision.clone()).into_iter().map(config).collect()
-    }
-
     #[test]
     fn a_rollback_skips_a_revision_that_differs_only_in_who_found_the_digest() {
         let pinned = format!("x@sha256:{}", "0".repeat(64));
-        let [first, mut second, mut third] = [(1, 1), (2, 2), (3, 2)].map(|(number, noise)| revision(number, noise));
+        let [first, mut second, mut third] =
+            [(1, "a"), (2, "b"), (3, "b")].map(|(number, label)| revision(number, label));
         second.wanted.services.values_mut().for_each(|spec| spec.task.containers[0].image.clone_from(&pinned));
         third.images.insert("demo_web".into(), vec![pinned]);
         assert_eq!(Revision::previous(&[first, second, third]).map(|found| found.number), Some(1));
-    }
-
-    #[test]
-    fn a_large_revision_is_stored_in_several_configs() {
-        let large = revision(3, 3 << 20);
-        let mut configs = stored(&large);
-        assert!(configs.len() > 1);
-        assert!(configs.iter().all(|c| c.spec.data.len() < FileKind::Config.limit()));
-        configs.reverse();
-        configs.extend(stored(&revision(2, 10)));
-        let whole = read(configs.iter().cloned()).unwrap();
-        assert_eq!(whole.revisions.iter().map(|r| r.number).collect::<Vec<_>>(), [2, 3]);
-        assert_eq!(whole.last().unwrap().wanted, large.wanted);
-        configs.remove(0);
-        let cut = read(configs.iter().cloned()).unwrap();
-        assert_eq!(
-            (cut.last().unwrap().number, cut.next_number()),
-            (2, 4),
-            "a revision without all its parts does not count"
-        );
     }
 
     #[test]
@@ -261,14 +197,6 @@ mod tests {
         assert!(!are_same(&from("service", "a.yml"), &from("service", "b.yml")), "the service has another origin");
         let other = json!({"Name": "demo_web", "TaskTemplate": {"ContainerSpec": {"Image": "y"}}});
         assert!(!are_same(&wanted(Vec::new(), spec), &wanted(Vec::new(), other)));
-    }
-
-    #[test]
-    fn the_oldest_revisions_are_deleted() {
-        let mut history = read((1..=12).flat_map(|n| stored(&revision(n, 1)))).unwrap();
-        let dropped: Vec<_> = history.push(revision(13, 1)).iter().map(|c| c.spec.annotations.name.clone()).collect();
-        assert_eq!(dropped, ["demo.revision.1.1", "demo.revision.2.1", "demo.revision.3.1"]);
-        assert_eq!(history.revisions.iter().map(|r| r.number).collect::<Vec<_>>(), Vec::from_iter(4..=13));
     }
 
     #[test]

@@ -9,12 +9,12 @@ use skep_backend::{ControlError, ControlPlane};
 use skep_manifest::reader::is_stack_name;
 use skep_operations::documents;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
+use skep_proto::model::Labels;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::rights::Rights;
 use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::variables::Variables;
 use skep_proto::model::stack::{NAME, Stack};
-use skep_proto::model::{Annotations, Labels};
 
 use crate::{StackError, follow};
 
@@ -135,9 +135,8 @@ fn ended(mut stack: Stack) -> Stack {
 pub async fn end_with_last_revision(control: &dyn ControlPlane, labels: &Labels) -> Result<(), StackError> {
     let (Some(stack), true) = (labels.get(STACK_LABEL), labels.contains_key(REVISION_LABEL)) else { return Ok(()) };
     let state = control.current_state().await?;
-    let is_revision = |config: &Annotations| config.is_of(stack) && config.labels.contains_key(REVISION_LABEL);
     let remains = state.services().iter().any(|one| !one.pending_delete && one.spec.annotations.is_of(stack))
-        || state.configs().iter().any(|one| is_revision(&one.spec.annotations));
+        || skep_backend::release::has_history(&*state, stack);
     if remains { Ok(()) } else { end(control, stack).await.map(drop) }
 }
 

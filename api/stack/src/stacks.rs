@@ -286,13 +286,13 @@ impl Stacks {
         let (stack, now) = (stack.to_owned(), self.documents.state().now());
         let read = self.compute(move |state| {
             let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
-            let document = state.document(&Release::path(&stack, number)).ok_or_else(missing)?;
-            let release = document.read().map_err(|error| StackError::Invalid(error.to_string()))?;
+            let one = StoredRelease::read(state, state.document(&Release::path(&stack, number)).ok_or_else(missing)?)?;
+            let one = Some(one).filter(|one| !one.release.is_unjudged).ok_or_else(missing)?;
             // A leader of 0.4.0 gives no verdict, so during an upgrade this manager takes its steps.
             let is_judged = state.managers_support(Feature::Stacks) || earlier::is_applying(state, &stack);
             let steps =
                 if is_judged { Vec::new() } else { state.plan_releases(&stack, release::replaced::read, now).0 };
-            Ok((state.release_status(&StoredRelease { document, release }, now), steps))
+            Ok((state.release_status(&one, now), steps))
         });
         let (mut status, steps) = read.await?;
         match (&status.state, self.surveys.as_deref(), &*self.documents.state()) {

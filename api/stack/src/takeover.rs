@@ -1,19 +1,19 @@
 //! Takes a project over from `docker compose up`, and hands it back if the release fails.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_backend::apply::Takeover;
-use skep_backend::release::{Earlier, Replaced};
+use skep_backend::release::Earlier;
+use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::{Backend, Surveys};
 use skep_proto::model::document::Kind;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::survey::{FoundContainer, StorageOrder, SurveyQuery};
-use skep_proto::model::{Document, NodeId, Timestamp};
+use skep_proto::model::{NodeId, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use crate::release::{StoredRelease, replaced};
@@ -21,6 +21,8 @@ use crate::release::{StoredRelease, replaced};
 const POLL: Duration = Duration::from_secs(2);
 /// Longer than the usual grace period: some programs take a second signal for an order to abort.
 const STOP_AGAIN: Duration = Duration::from_secs(15);
+/// Older releases are not read at each poll: they have their verdicts, or their containers have long stopped.
+const RECENT: Duration = Duration::from_secs(3600);
 /// A silent node must not keep the containers of the others from starting.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -65,62 +67,66 @@ pub async fn finish_takeovers(backend: Backend, stop: CancellationToken) {
 pub struct Order {
     node: NodeId,
     order: StorageOrder,
-    /// Removed when the order is carried out.
-    pub consumes: Option<Arc<Document>>,
+    /// The stack whose undo waits for this start, and the [key](skep_backend::release::Replaced::key) of the container.
+    pub starts: Option<(String, String)>,
 }
 
 async fn send(backend: &Backend, control: &dyn ControlPlane) -> Result<(), ControlError> {
-    let send = |Order { node, order, consumes }: Order| async move {
-        let sent = tokio::time::timeout(ORDER_TIMEOUT, backend.remote.order_storage(node, &order)).await;
-        let error = match (sent, consumes) {
-            (Ok(Ok(())), Some(document)) => return control.remove_document(document.id, document.meta.version).await,
-            (Ok(Ok(())), None) => return Ok(()),
-            (Ok(Err(error)), _) => skep_proto::chain(&error),
-            (Err(elapsed), _) => elapsed.to_string(),
+    let send = |Order { node, order, starts }: Order| async move {
+        let error = match tokio::time::timeout(ORDER_TIMEOUT, backend.remote.order_storage(node, &order)).await {
+            Ok(Ok(())) => return starts,
+            Ok(Err(error)) => skep_proto::chain(&error),
+            Err(elapsed) => elapsed.to_string(),
         };
         tracing::warn!(node.id = %node, error, "cannot stop or start a container of Compose");
-        Ok(())
+        None
     };
     let state = control.current_state().await?;
-    let due = due(&*state, state.now());
-    join_all(due.into_iter().map(send)).await.into_iter().collect()
+    for (stack, key) in join_all(due(&*state, state.now()).into_iter().map(send)).await.into_iter().flatten() {
+        if let Some(step) = started(&*control.current_state().await?, &stack, key) {
+            control.transact(vec![step]).await?;
+        }
+    }
+    Ok(())
 }
 
 pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
-    let (mut stacks, mut orders) = (state.documents(&Kind::Undo.prefix()), Vec::new());
-    stacks.dedup_by(|a, b| a.namespace() == b.namespace());
-    let is_late = |one: &StoredRelease| {
-        one.release.state == State::Running
-            && one.release.written.is_some_and(|written| now >= written.at.after(STOP_AGAIN))
-    };
-    for stack in stacks.iter().map(|document| document.namespace()) {
-        let late = StoredRelease::all(state, stack).into_iter().filter(is_late);
-        for (_, Replaced { earlier, .. }) in late.flat_map(|one| replaced::all(state, &one)) {
-            let Earlier::Container { node, found } = earlier else { continue };
-            orders.push(Order {
-                node,
-                order: StorageOrder { stop: vec![found.id], ..StorageOrder::default() },
-                consumes: None,
-            });
+    let recent =
+        state.documents(&Kind::Release.prefix()).into_iter().filter(|one| now.since(one.meta.updated_at) < RECENT);
+    let mut orders = Vec::new();
+    for one in recent.filter_map(|document| StoredRelease::read(state, document).ok()) {
+        let is_late = one.release.state == State::Running
+            && one.release.written.is_some_and(|written| now >= written.at.after(STOP_AGAIN));
+        if !is_late && !can_hand_back(state, &one) {
+            continue;
         }
-        for (document, Replaced { earlier, .. }) in due_containers(state, stack) {
-            let Earlier::Container { node, found } = earlier else { continue };
-            let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
-            orders.push(Order { node, order, consumes: Some(document) });
+        for old in replaced::read(state, &one).into_iter().filter(|old| is_late || one.hands_back(old)) {
+            let key = old.key();
+            let Earlier::Container { node, found } = old.earlier else { continue };
+            let (order, starts) = match is_late {
+                true => (StorageOrder { stop: vec![found.id], ..StorageOrder::default() }, None),
+                false => {
+                    let order = StorageOrder { start: [(found.id, found.restart)].into(), ..StorageOrder::default() };
+                    (order, Some((one.stack().to_owned(), key)))
+                }
+            };
+            orders.push(Order { node, order, starts });
         }
     }
     orders
 }
 
-/// The containers of Compose that can start again, because the tasks that replaced them have ended.
-fn due_containers(state: &dyn ClusterState, stack: &str) -> Vec<(Arc<Document>, Replaced)> {
-    let Some(one) = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing) else {
-        return Vec::new();
-    };
-    let is_to_end = |name| one.undo().is_some_and(|undo| undo.removed.contains(name));
+/// Whether the containers of Compose can start again, because the tasks that replaced them have ended.
+fn can_hand_back(state: &dyn ClusterState, one: &StoredRelease) -> bool {
+    let Some(undo) = one.undo().filter(|undo| one.is_changing() && !undo.restarted.is_empty()) else { return false };
     let services = [state.services(), state.services_being_removed()].concat();
-    if services.iter().any(|service| is_to_end(&service.spec.annotations.name)) {
-        return Vec::new();
-    }
-    replaced::all(state, &one).into_iter().filter(|(_, old)| one.hands_back(old)).collect()
+    !services.iter().any(|service| undo.removed.contains(&service.spec.annotations.name))
+}
+
+/// Records in the undo of the stack that a container runs again.
+pub fn started(state: &dyn ClusterState, stack: &str, key: String) -> Option<Step> {
+    let one = StoredRelease::all(state, stack).into_iter().find(StoredRelease::is_changing)?;
+    let State::Undoing(mut failure) = one.release.state.clone() else { return None };
+    failure.undo.done.insert(key);
+    Some(one.with_state(State::Undoing(failure)))
 }

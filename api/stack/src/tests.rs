@@ -76,8 +76,8 @@ fn a_release_has_the_number_of_its_revision() {
     cluster.roll_back(None);
     assert_eq!(numbers(&cluster), [(1, 1), (2, 2), (3, 3)]);
     cluster.remove_services();
-    for config in cluster.state().configs() {
-        cluster.execute(Step::RemoveConfig(config.id).into()).unwrap();
+    for config in skep_backend::release::as_configs::ShownConfig::all(&*cluster.state(), None) {
+        cluster.execute(config.removal().into()).unwrap();
     }
     cluster.apply("services: {b: {image: x}}");
     assert_eq!(numbers(&cluster), [(1, 1)], "a stack that was removed begins anew");
@@ -192,8 +192,7 @@ fn configs_go_with_the_last_revision_that_needs_them() {
     let mut cluster = Cluster::new();
     (1..=12).for_each(|n| drop(cluster.apply(&file(&["a"], "x:1", &n.to_string()))));
     assert_eq!(revisions(&cluster), Vec::from_iter(3..=12));
-    let files: Vec<String> = configs(&cluster).into_iter().filter(|name| !name.contains(".revision.")).collect();
-    assert_eq!(files, (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
+    assert_eq!(configs(&cluster), (3..=12).map(|n| format!("demo_conf-{n}")).collect::<Vec<_>>());
 }
 
 #[test]

@@ -1,22 +1,26 @@
-//! Writes an accepted apply: its release, its revision and its changes, as one transaction.
+//! Writes an accepted apply: its release and its changes, as one transaction.
 //!
 //! An apply needs several if it is larger than an entry of the log, or if its services must wait for the policies of
-//! their namespace. The first one then holds the release and the revision, and the release counts the changes that are
+//! their namespace. The first one then holds the release, which counts the changes that are
 //! [pending](Release::pending). If this manager dies before the last one, the leader fails the release as incomplete.
 
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use skep_backend::apply::{Apply, Change, NewRelease, Object};
+use skep_backend::release::{Field, as_configs};
 use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, Documents};
 use skep_io::thread::Workers;
-use skep_proto::model::document::{Kind, Stored};
+use skep_proto::model::document::Stored;
+use skep_proto::model::feature::Feature;
+use skep_proto::model::stack::packed::Specs;
 use skep_proto::model::stack::release::{Release, State};
-use skep_proto::model::{FileKind, ServiceSpec, Version};
+use skep_proto::model::{ServiceSpec, Version};
 use skep_wire::convert::encode;
 
+use crate::earlier::configs::Configs;
 use crate::release::{self, Beginnings, StoredRelease};
 use crate::stacks::internal;
 use crate::{StackError, earlier, pods, revisions};
@@ -52,18 +56,29 @@ pub struct Transaction {
 }
 
 impl Transactions {
-    pub fn of(Apply { release, revision, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
-        let NewRelease { stack, release, replaced, seen, is_first } = release;
-        let configs = revision.into_iter().flat_map(revisions::pack);
-        let mut all =
-            Vec::from_iter(configs.map(|(name, part)| Change::new(name, Object::File(FileKind::Config, part))));
-        let prefix = Kind::Undo.path(&stack, &format!("{}.", release.number));
-        let is_overwritten = |path: &str| path[prefix.len()..].parse().is_ok_and(|at: usize| at < replaced.len());
-        let stale = state.documents(&prefix).into_iter().filter(|part| !is_overwritten(&part.path));
-        all.extend(stale.map(|part| Change::new(&*part.path, Object::NoDocument)));
-        let parts = replaced.into_iter().map(release::replaced::content).enumerate();
-        all.extend(parts.map(|(at, part)| Change::new(format!("{prefix}{at}"), Object::Document(part))));
+    pub fn of(Apply { release, revision, displaced, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
+        let NewRelease { stack, mut release, mut replaced, seen, is_first } = release;
+        let (number, specs, mut all) = (release.number, revision.map(revisions::pack), Vec::new());
+        if state.managers_support(Feature::WholeReleases) {
+            let mut pack = |field: Field, bytes: &[u8]| {
+                let (packed, parts) = field.pack(&stack, number, bytes);
+                all.extend(parts);
+                packed
+            };
+            release.specs = specs
+                .map(|bytes| Specs { packed: pack(Field::Specs, &bytes), config: as_configs::for_new(&bytes, state) });
+            let replaced = Some(std::mem::take(&mut replaced)).filter(|all| !all.is_empty());
+            release.replaced = replaced.map(|all| pack(Field::Replaced, &release::replaced::pack(all)));
+        } else if let Some(bytes) = specs {
+            all = earlier::configs::store(&stack, release.revision, &bytes);
+        }
+        all.extend(earlier::undo_documents::store(state, &stack, number, replaced));
         all.extend(changes);
+        // Last, because the next plan needs all revisions since the good one if this apply stays incomplete.
+        all.extend(Configs::of(state, &stack).removals(&displaced));
+        let displaced = displaced.iter().filter_map(|number| StoredRelease::numbered(state, &stack, *number));
+        let displaced = displaced.filter(|one| one.release.specs.is_some());
+        all.extend(displaced.map(|one| Change::new(&*one.document.path, Object::NoDocument)));
         Self { stack, release, seen, is_first, changes: all, written: None, unneeded }
     }
 
@@ -139,7 +154,12 @@ impl Transactions {
         if self.written.is_none() {
             self.check_order(state)?;
         }
-        let (start, mut bytes) = (self.written.unwrap_or(0), self.release.content().0.len());
+        let releases = |pending| match self.written {
+            None => Ok(self.begin(Release { pending, ..self.release.clone() }, state)),
+            Some(_) => self.go_on(pending, state),
+        };
+        let (start, mut bytes) =
+            (self.written.unwrap_or(0), releases(0)?.iter().map(Step::document_bytes).sum::<usize>());
         let (mut steps, mut written, mut must_wait) = (Vec::new(), start, false);
         for change in self.changes[start..].iter().take(limit) {
             let is_namespace = matches!(change.wanted, Object::Namespace(_));
@@ -151,45 +171,52 @@ impl Transactions {
             (written, must_wait) = (written + 1, is_namespace);
         }
         let pending = (self.changes.len() - written).max(must_wait.into());
-        let release = Release { pending, ..self.release.clone() };
-        let mut all = if self.written.is_none() { self.begin(&release, state) } else { self.go_on(&release, state)? };
-        all.extend(earlier::announce(state, &self.stack, &release));
+        let mut all = releases(pending)?;
+        all.extend(earlier::announce(state, &self.stack, &Release { pending, ..self.release.clone() }));
         all.extend(steps);
         Ok(Transaction { steps: all, written, pending })
     }
 
     /// Creates the release. It also writes the open releases and the last one as they are, so that the transaction is
     /// refused if another apply or an undo begins first.
-    fn begin(&self, release: &Release, state: &dyn ClusterState) -> Vec<Step> {
-        let (stack, all) = (&self.stack, StoredRelease::all(state, &self.stack));
-        let (path, last) = (Release::path(stack, release.number), all.last().map(|last| last.release.number));
-        let is_replaced = |other: &str| self.is_first || other == path;
-        let replaced = state.documents(&Kind::Release.path(stack, "")).into_iter().filter(|one| is_replaced(&one.path));
-        let guards = all.iter().filter(|one| one.release.state.is_open() || Some(one.release.number) == last);
-        let guards = guards.map(|one| &one.document).filter(|document| !is_replaced(&document.path));
-        let mut steps = Vec::from_iter(replaced.map(|one| Step::RemoveDocument(one.id, one.meta.version)));
-        steps.extend(guards.map(|one| Step::Put(Draft::new(Some(one), one.path.clone(), one.content.clone()))));
-        steps.push(Step::Put(Draft::new(None, path, release.content())));
+    fn begin(&self, mut release: Release, state: &dyn ClusterState) -> Vec<Step> {
+        let (all, mut steps) = (Vec::from_iter(StoredRelease::each(state, &self.stack).flatten()), Vec::new());
+        let last = all.last().map(|last| last.release.number);
+        for one in &all {
+            let number = one.release.number;
+            if self.is_first || number == release.number {
+                // The same files are released again.
+                release.specs = release.specs.or_else(|| one.release.specs.clone().filter(|_| !self.is_first));
+                steps.extend(one.remove_parts(&release).into_iter().chain([Step::remove(&one.document)]));
+            } else if one.release.state.is_open() || Some(number) == last {
+                let document = &one.document;
+                steps.push(Step::Put(Draft::new(Some(document), document.path.clone(), document.content.clone())));
+            }
+        }
+        steps.push(Step::Put(Draft::new(None, Release::path(&self.stack, release.number), release.content())));
         steps
     }
 
-    /// Refuses the apply if another one or an undo has begun since it was decided.
+    /// Refuses the apply if another one or an undo has begun since it was decided, or if the releases were renumbered.
     fn check_order(&self, state: &dyn ClusterState) -> Result<(), StackError> {
         let begun = release::beginnings(&StoredRelease::all(state, &self.stack));
-        if release::is_changing(state, &self.stack) || !begun.is_subset(&self.seen) {
+        // By a client of 0.1.0 or 0.2.0.
+        let is_taken = self.release.specs.is_some()
+            && Configs::of(state, &self.stack).revisions.contains_key(&self.release.number);
+        if release::is_changing(state, &self.stack) || !begun.is_subset(&self.seen) || is_taken {
             return Err(StackError::Conflict(self.stack.clone()));
         }
         Ok(())
     }
 
-    fn go_on(&self, release: &Release, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
+    fn go_on(&self, pending: usize, state: &dyn ClusterState) -> Result<Vec<Step>, StackError> {
         let own = self.unfinished(state).ok_or_else(|| self.failure("its release has ended"))?;
         let mut services = self.changes[..self.written.unwrap_or(0)].iter().filter(|one| one.service().is_some());
         // `docker stack rm` is at work.
         if let Some(Change { name, .. }) = services.find(|one| state.service_named(&one.name).is_none()) {
             return Err(self.failure(&format!("the service {name} was removed during the apply, which stopped there")));
         }
-        Ok(vec![Step::Put(Draft::update(&own.document, release))])
+        Ok(vec![own.with(Release { pending, ..own.release.clone() })])
     }
 
     /// Its release, unless a client has cancelled it or the leader has given it up.

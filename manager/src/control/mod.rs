@@ -9,6 +9,7 @@ mod attachments;
 mod author;
 mod changed_parts;
 mod cluster;
+mod configs;
 mod containers;
 mod documents;
 mod events;

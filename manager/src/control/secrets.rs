@@ -5,13 +5,13 @@ use skep_backend::control::{ControlError, ObjectFilter};
 use skep_core::admission::secrets as admitted;
 use skep_core::view::without_data;
 use skep_proto::model::secret::SecretData;
-use skep_proto::model::{Config, ConfigId, ConfigSpec, Secret, SecretId, SecretSpec, Version};
+use skep_proto::model::{Secret, SecretId, SecretSpec, Version};
 
 use super::{Control, lookup};
 use crate::store::{Change, State};
 
 /// Like Docker, allows labels to change, and nothing else.
-fn only_labels(kind: &'static str, unchanged: bool) -> Result<(), ControlError> {
+pub(super) fn only_labels(kind: &'static str, unchanged: bool) -> Result<(), ControlError> {
     if unchanged {
         Ok(())
     } else {
@@ -61,45 +61,6 @@ impl Control {
 
     pub(super) async fn remove_secret(&self, reference: &str) -> Result<(), ControlError> {
         let find = |state: &State| lookup::find(state.secrets(), "secret", reference, |_| true);
-        self.change_latest(|state| Ok(Some(Change::delete(&*find(state)?)))).await
-    }
-
-    pub(super) async fn configs(&self, filter: &ObjectFilter) -> Result<Vec<Arc<Config>>, ControlError> {
-        let state = self.read().await?;
-        let matching = state.configs().values().filter(|c| lookup::matches(filter, &c.id, &c.spec.annotations));
-        let sorted: BTreeMap<ConfigId, Arc<Config>> = matching.map(|c| (c.id, c.clone())).collect();
-        Ok(sorted.into_values().collect())
-    }
-
-    pub(super) async fn config(&self, reference: &str) -> Result<Arc<Config>, ControlError> {
-        lookup::find(self.read().await?.configs(), "config", reference, |_| true)
-    }
-
-    pub(super) async fn create_config(&self, spec: ConfigSpec) -> Result<ConfigId, ControlError> {
-        let id = ConfigId::random(&mut rand::rng());
-        self.change(admitted::create_config(id, spec)?).await?;
-        Ok(id)
-    }
-
-    pub(super) async fn update_config(
-        &self,
-        reference: &str,
-        at: Version,
-        spec: ConfigSpec,
-    ) -> Result<(), ControlError> {
-        self.change_local_first(|state| {
-            let mut config = (*lookup::find(state.configs(), "config", reference, |_| true)?).clone();
-            let same_data = spec.data.is_empty() || spec.data == config.spec.data;
-            only_labels("config", same_data && spec.annotations.name == config.spec.annotations.name)?;
-            config.meta.version = at;
-            config.spec.annotations.labels.clone_from(&spec.annotations.labels);
-            Ok(Change::update(&config))
-        })
-        .await
-    }
-
-    pub(super) async fn remove_config(&self, reference: &str) -> Result<(), ControlError> {
-        let find = |state: &State| lookup::find(state.configs(), "config", reference, |_| true);
         self.change_latest(|state| Ok(Some(Change::delete(&*find(state)?)))).await
     }
 }

@@ -41,7 +41,7 @@ pub trait StackPlanner: Send + Sync + 'static {
     /// The changes that show users why the stack makes no progress.
     fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action>;
 
-    /// The images that a stack can be returned to. They depend on the configs of the state alone.
+    /// The images that a stack can be returned to. They depend on the releases and the configs of the state alone.
     fn kept_images(&self, _state: &dyn ClusterState) -> BTreeSet<String> {
         BTreeSet::new()
     }
@@ -115,6 +115,22 @@ pub enum Step {
     /// Steps that take effect in one entry of the log, or not at all. Each is admitted as if those before it had been
     /// executed. They must not write a service twice.
     Together(Vec<Step>),
+}
+
+impl Step {
+    /// Removes a document, unless it has changed since it was read.
+    pub fn remove(document: &Document) -> Self {
+        Self::RemoveDocument(document.id, document.meta.version)
+    }
+
+    /// The size of the documents that it writes.
+    pub fn document_bytes(&self) -> usize {
+        match self {
+            Self::Put(draft) => draft.content.0.len(),
+            Self::Together(steps) => steps.iter().map(Self::document_bytes).sum(),
+            _ => 0,
+        }
+    }
 }
 
 /// A new document, which gets its id when it is written, or the next version of a stored one.

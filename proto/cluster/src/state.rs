@@ -69,7 +69,7 @@ pub trait ClusterState: Send + Sync + 'static {
     -> Result<Decision, Unreadable>;
     /// The services of a stack that run once for each change, and have completed.
     fn completed_one_offs(&self, wanted: &Wanted) -> BTreeSet<String>;
-    /// The leader's next steps for the releases of a stack, and when to look again.
+    /// The leader's next steps for the open releases of a stack, and when to look again; `None` if it has none.
     fn plan_releases(&self, stack: &str, read: ReadReplaced, now: Timestamp) -> (Vec<Action>, Option<Timestamp>);
     fn release_status(&self, release: &StoredRelease, now: Timestamp) -> ReleaseStatus;
     /// All tasks, those that have ended included.

@@ -9,6 +9,7 @@ mod stored;
 mod tests;
 
 pub use kind::Kind;
+pub(crate) use stored::content_of;
 pub use stored::{Cause, Stored, Unreadable};
 
 use super::secret::SecretData;

@@ -109,6 +109,8 @@ pub enum Feature {
     BaseDomain,
     /// The leader prepares and removes previews, and the services of a stack can sleep together.
     Previews,
+    /// A release holds its specs, and those that it has replaced.
+    WholeReleases,
 }
 
 impl Feature {
@@ -156,6 +158,7 @@ impl Feature {
             | Self::SecondFaults
             | Self::BaseDomain
             | Self::Previews
+            | Self::WholeReleases
             | Self::MountOrder => 17,
         }
     }

@@ -33,7 +33,7 @@ pub struct Follow {
     pub unreachable_since: Option<Timestamp>,
     /// The last deployment that has ended. Its commit is deployed again only on request, or at its `retry_at`.
     pub last: Option<Deployment>,
-    /// The deployment in progress. A new leader repeats it.
+    /// The deployment in progress. A new leader repeats it, or waits for its release.
     #[serde(default, skip_serializing_if = "is_default")]
     pub current: Option<Deployment>,
     /// The last deployment whose apply was accepted, unless a later one may have changed the stack.

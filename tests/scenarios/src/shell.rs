@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Parser;
 use skep_agent::executor::Cause;
 use skep_backend::control::ServiceUpdate;
+use skep_backend::release::as_configs::ShownConfig;
 use skep_backend::stacks::Draft;
 use skep_backend::stacks::Step as Write;
 use skep_backend::{ControlError, Documents};
@@ -276,7 +277,11 @@ impl Shell {
         let configs = configs.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveConfig(one.id)));
         let networks = networks.iter().map(|one| (&one.spec.annotations.labels, Write::RemoveNetwork(one.id)));
         let mut own = secrets.chain(configs).chain(networks).filter(|(labels, _)| is_own(labels));
-        own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))
+        own.try_for_each(|(_, step)| self.cluster.change(|world| world.execute(step.into())))?;
+        while let Some(one) = ShownConfig::all(&*self.cluster.state(), Some(STACK)).pop() {
+            self.cluster.change(|world| world.execute(one.removal().into()))?;
+        }
+        Ok(())
     }
 }
 

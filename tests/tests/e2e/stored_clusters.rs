@@ -121,6 +121,16 @@ fn upgrade(version: &str, commit: &str) {
 fn applies_and_restores_the_protected_stack(lab: &Lab) {
     let tasks = || ["mail_db", "mail_web", "mail_plain"].map(|service| lab.running("m1", service));
     let before = tasks();
+    eventually("the leader has moved the revisions into their releases", || {
+        let events = lab.docker("m1", "events --since 10m --until 0s --filter type=config")?;
+        ensure!(
+            events.lines().any(|line| line.contains("config remove") && line.contains("mail.revision.1.1")),
+            "{events}"
+        );
+        Ok(())
+    });
+    let shown = lab.docker("m1", "config ls --filter name=mail.revision --format {{.Name}}").unwrap();
+    assert_eq!(shown, "mail.revision.1.1\nmail.revision.2.1\nmail.revision.3.1\n");
     std::fs::write("/var/tmp/skep-released/mail/.env", "VERSION=2\n").unwrap();
     lab.skep("m1", "apply /var/tmp/skep-released/mail/compose.yaml").unwrap();
     shows(lab, "service exec mail_idle echo started", "started");

@@ -46,8 +46,8 @@ impl Fields {
 
     /// # Errors
     /// Why fields of different specs do not fit together.
-    pub fn spec(&self) -> Result<ServiceSpec, String> {
-        read_service_spec(plain(&self.0)).map_err(|error| error.to_string())
+    pub fn spec(&self) -> Result<ServiceSpec, crate::RequestError> {
+        read_service_spec(plain(&self.0))
     }
 
     /// What describes a new service, with `labels`. Without variables and driver options, which may contain passwords.

@@ -2,12 +2,11 @@
 
 use ipnet::Ipv4Net;
 use skep_backend::stacks::Step;
-use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
+use skep_proto::model::Document;
 use skep_proto::model::document::Kind;
 use skep_proto::model::kube::applied::{AppliedPods, AppliedService};
 use skep_proto::model::kube::namespace::shared_network;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
-use skep_proto::model::{Document, Labels};
 
 use super::inputs::Inputs;
 use super::plan::{NETWORK_LABEL, Plan};
@@ -52,10 +51,8 @@ impl Plan {
 
 /// `docker stack rm` removes services and revisions, but not the document. An apply writes its revision first.
 fn is_used(world: &World, applied: &AppliedPods) -> bool {
-    let is_revision =
-        |labels: &Labels| labels.contains_key(REVISION_LABEL) && labels.get(STACK_LABEL) == Some(&applied.stack);
     applied.workloads.iter().any(|workload| world.0.service_named(&workload.service).is_some())
-        || world.0.configs().iter().any(|config| is_revision(&config.spec.annotations.labels))
+        || skep_backend::release::has_history(&*world.0, &applied.stack)
 }
 
 /// For each namespace with applied pods, a number that changes with what [`Plan::add_applied`] reads of them.

@@ -3,8 +3,11 @@ mod unreadable;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use skep_backend::release::{Field, as_configs, has_history};
 use skep_proto::model::ServiceMode;
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
+use skep_proto::model::stack::packed::Specs;
+use skep_proto::model::stack::release::Release;
 use skep_proto::model::task::Platform;
 
 use crate::kinds::known;
@@ -100,6 +103,9 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
             templating: None,
         }));
         cluster.apply(Step::CreateNetwork(NetworkSpec { annotations: named, ..NetworkSpec::default() }));
+        let config = as_configs::for_new(stack.as_bytes(), &*cluster.world().0);
+        let specs = Some(Specs { packed: Field::Specs.pack(stack, 1, b"x").0, config });
+        cluster.apply(Step::Put(Draft::create(stack, "1", &Release { specs, ..Release::default() })));
     }
     assert_eq!(cluster.settle(), 0, "they stay while the namespace does");
     let record =
@@ -112,7 +118,8 @@ fn a_deleted_namespace_takes_what_other_clients_made_for_its_stack() {
     left.extend(state.configs().iter().map(|found| found.spec.annotations.name.clone()));
     left.extend(state.networks().iter().map(|found| found.spec.annotations.name.clone()));
     assert_eq!(left, ["other"; 3]);
-    assert!(state.documents("").is_empty());
+    assert_eq!(["shop", "other"].map(|stack| has_history(&*state, stack)), [false, true]);
+    assert_eq!(state.documents(""), state.documents(&Kind::Release.prefix()));
 }
 
 #[test]

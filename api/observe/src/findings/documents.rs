@@ -94,9 +94,11 @@ fn consequences(document: &Document) -> (&'static str, &'static str) {
             ", apply the stack again, and set its variables and rights again",
         ),
         Some(Kind::Token) => ("The token is refused.", ", and create the token again"),
-        Some(Kind::Release | Kind::Undo) => {
-            ("Its release gets no verdict, or is not undone.", ", and apply the stack again")
-        }
+        Some(Kind::Release | Kind::ReleasePart) => (
+            "It holds a release with its specs. Applies and rollbacks of its stack are refused.",
+            ", which removes the release from the history, and apply the stack again",
+        ),
+        Some(Kind::Undo) => ("Its release is not undone.", ", and apply the stack again"),
         Some(Kind::Webhook) => ("The webhook gets no messages.", ", and add the webhook again"),
         None if document.is_own() => ("A later release uses it; this one does not.", ""),
         None if data::is_data(&document.path) => {

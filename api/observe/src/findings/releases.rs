@@ -1,14 +1,15 @@
 //! Releases that were undone. Their services run, so nothing else shows the failure.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_backend::state::ClusterState;
-use skep_proto::model::Meta;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::document::Kind;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
 use skep_proto::model::stack::release::{Cause, Release, State};
+use skep_proto::model::{Document, Meta};
 
 use crate::overview::{Audience, Overview};
 
@@ -17,22 +18,23 @@ const SHOWN_FOR: Duration = Duration::from_secs(3600);
 /// By stack.
 pub fn last(state: &dyn ClusterState, audience: Audience) -> BTreeMap<String, (Meta, Release)> {
     let all = state.documents(&Kind::Release.prefix());
-    let last = all.chunk_by(|a, b| a.namespace() == b.namespace()).filter_map(<[_]>::last);
-    let shown = |mut release: Release| {
+    let shown = |document: &Arc<Document>| {
+        let mut release = document.read::<Release>().ok().filter(|release| !release.is_unjudged)?;
         if audience == Audience::Viewers {
             release.state.withhold_details();
         }
-        release
+        Some((document.namespace().to_owned(), (document.meta, release)))
     };
-    last.filter_map(|one| Some((one.namespace().to_owned(), (one.meta, shown(one.read().ok()?))))).collect()
+    all.chunk_by(|a, b| a.namespace() == b.namespace()).filter_map(|own| own.iter().rev().find_map(shown)).collect()
 }
 
 pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
     overview.releases.iter().filter_map(|(stack, (meta, release))| {
         let State::Undone(failure) = &release.state else { return None };
+        let since = failure.undo.began.unwrap_or(meta.created_at);
         // A service that has rolled itself back has a finding of its own.
         let is_shown = failure.cause != Cause::RolledBack
-            && overview.now.since(meta.updated_at) < SHOWN_FOR
+            && overview.now.since(since) < SHOWN_FOR
             && overview.services_of(stack).next().is_some();
         let undone = if failure.undo.kept.is_empty() { "undone" } else { "partly undone" };
         is_shown.then(|| Finding {
@@ -42,7 +44,7 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Finding> {
             cause: format!("The cause is {failure}."),
             output: failure.outcome(stack),
             advice: vec![Advice::command("Show how its tasks ended", format!("skep stack failures {stack}"))],
-            since: meta.updated_at,
+            since,
             ..Finding::new(Code::ReleaseUndone, Object::Stack(stack.clone()))
         })
     })

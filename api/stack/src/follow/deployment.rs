@@ -5,7 +5,7 @@
 //! | a look finds another commit, or somebody asks for a retry | it becomes `current`, in place of any other |
 //! | a look after `retry_at`, or one that the webhook asks for before that | the last deployment is `current` again |
 //! | the deployer reports | `current` has it |
-//! | the deployer ends | `current` becomes `last`, and `released` if its apply was accepted |
+//! | the deployer fails, or the release has its verdict | `current` becomes `last`, and `released` if its apply was accepted |
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub struct Head {
     pub known_hosts: String,
 }
 
-/// What the process that applies a commit is to do. It holds secrets, and so has no `Debug`.
+/// What the process that reads a commit is to do. It holds secrets, and so has no `Debug`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Order {
     pub stack: String,
@@ -61,6 +61,7 @@ pub enum Report {
     Plan(String),
     Phase(Phase),
     Result(Digest),
+    /// `apply` is the release to wait for; `None` if nothing had to be changed.
     Accepted {
         apply: Option<u64>,
         revision: u64,
@@ -153,8 +154,7 @@ pub(super) fn reported(mut follow: Follow, report: Report) -> Follow {
         Report::Phase(phase) => current.phase = phase,
         Report::Result(result) => current.result = Some(result),
         Report::Accepted { apply, revision } => {
-            (current.phase, current.apply, current.revision) =
-                (Phase::Releasing, apply.or(current.apply), Some(revision));
+            (current.phase, current.apply, current.revision) = (Phase::Releasing, apply, Some(revision));
         }
     }
     follow

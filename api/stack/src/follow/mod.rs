@@ -1,7 +1,7 @@
 //! Stacks that the cluster deploys from git repositories.
 //!
 //! ```text
-//! skep stack follow, a webhook -> the stack's document -> runner.rs on the leader -> Deployer -> an ordinary apply
+//! skep stack follow, a webhook -> the stack's document -> runner.rs on the leader -> Deployer -> a release -> verdict.rs
 //! ```
 
 pub mod deploy_key;
@@ -11,6 +11,7 @@ mod runner;
 mod source;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
@@ -25,8 +26,8 @@ use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::rights::Rights;
 
 pub use deployment::{Failure, Head, Order, Report};
-pub use runner::{Deployer, run};
-pub use source::{FollowOption, FollowRequest, MIN_INTERVAL, address};
+pub use runner::{Deployer, LookError, run};
+pub use source::{AddressError, FollowOption, FollowRequest, MIN_INTERVAL, address};
 
 use crate::StackError;
 use crate::settings::{self, Settings};

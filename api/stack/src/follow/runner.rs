@@ -1,8 +1,8 @@
 //! The leader's part. Two loops run for each stack, and share nothing but its document: one looks at the repository and
 //! decides which deployment is current, the other runs that one for as long as it is.
 //!
-//! A commit counts as deployed only once that is recorded. So the next leader repeats an interrupted deployment, which
-//! changes what is still missing and waits for the rest.
+//! A deployment has two halves. The [`Deployer`] makes a release of the commit, and ends. Then the runner takes the verdict
+//! from the stored release. The next leader repeats only the half that was interrupted.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use skep_backend::{ControlError, ControlPlane};
 use skep_operations::Backend;
 use skep_operations::documents::change;
 use skep_proto::model::document::Kind;
-use skep_proto::model::follow::{Cause, Deployment, Follow, NAME, Source};
+use skep_proto::model::follow::{Cause, Deployment, Follow, NAME, Phase, Source};
 use skep_proto::model::stack::previews::PREFIX;
 use skep_proto::model::{DocumentId, Timestamp};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::deployment::{self, Failure, Head, Order, Report};
+use super::verdict;
 use crate::sealed::Vault;
 use crate::{StackError, previews};
 
@@ -36,24 +37,38 @@ const MAX_REPORTS: usize = 16;
 /// Deployments that fetch or build at a time.
 const MAX_PARALLEL: usize = 4;
 
-/// Reaches repositories, and applies their files.
+/// Reaches repositories, and reads their files.
 #[async_trait]
 pub trait Deployer: Send + Sync + 'static {
     /// # Errors
     /// Why the branch cannot be read.
-    async fn head(&self, follow: &Follow) -> Result<Head, String>;
+    async fn head(&self, follow: &Follow) -> Result<Head, LookError>;
 
     /// The commits of all branches but the followed one, by their names.
     ///
     /// # Errors
     /// Why they cannot be listed completely.
-    async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, String>;
+    async fn other_branches(&self, follow: &Follow) -> Result<BTreeMap<String, String>, LookError>;
 
-    /// Deploys the branch, which may have moved beyond the order's commit.
+    /// Reads and builds the branch, which may have moved beyond the order's commit, and proposes it as a release.
     ///
     /// # Cancel safety
     /// A dropped call ends its builds. An apply that was accepted is the leader's, and continues.
-    async fn deploy(&self, follow: &Follow, order: Order, reports: mpsc::Sender<Report>) -> Result<(), Failure>;
+    async fn propose(&self, follow: &Follow, order: Order, reports: mpsc::Sender<Report>) -> Result<(), Failure>;
+}
+
+/// Why a repository cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum LookError {
+    #[error(transparent)]
+    Address(#[from] super::AddressError),
+    #[error("the leader cannot check it out: {0}")]
+    Local(#[from] std::io::Error),
+    #[error("the server does not answer")]
+    Silent,
+    /// git has no error codes.
+    #[error("{0}")]
+    Git(String),
 }
 
 /// The task of one stack, which ends when this is dropped.
@@ -162,7 +177,7 @@ impl Looker {
     /// Returns the document as it is afterwards.
     async fn look(&self, stack: &str) -> Result<Follow, ControlError> {
         let before = self.update(stack, |follow| follow).await?;
-        let head = self.deployer.head(&before).await;
+        let head = self.deployer.head(&before).await.map_err(|error| error.to_string());
         let follow = self.update(stack, |follow| deployment::looked(follow, &before, head.clone(), self.now())).await?;
         if head.is_ok() && follow.source == before.source {
             let looked = previews::branches::look(&*self.backend.control()?, &*self.deployer, (stack, &follow)).await;
@@ -195,30 +210,52 @@ impl Looker {
     }
 
     async fn deploy(&self, stack: &str, own: Attempt) -> Result<(), ControlError> {
-        let mut slot = self.slots.acquire().await.ok();
+        let mut outcome = Ok(());
+        if self.current(stack, own).await?.is_some_and(|(_, one)| one.phase != Phase::Releasing) {
+            let _slot = self.slots.acquire().await;
+            let Some((follow, current)) = self.current(stack, own).await? else { return Ok(()) };
+            outcome = self.begin_release(stack, &follow, &current).await?;
+        }
+        let (Some((_, current)), control) = (self.current(stack, own).await?, self.backend.control()?) else {
+            return Ok(());
+        };
+        if current.phase == Phase::Releasing {
+            outcome = verdict::of(&self.backend, &*control, stack, &current).await;
+        }
+        let failure = outcome.err();
+        self.record(stack, own, |follow| deployment::ended(follow, failure.clone(), self.now())).await
+    }
+
+    /// The document and its deployment, unless another deployment has replaced this one.
+    async fn current(&self, stack: &str, own: Attempt) -> Result<Option<(Follow, Deployment)>, ControlError> {
         let follow = self.update(stack, |follow| follow).await?;
-        let (Some(current), true) = (&follow.current, attempt(&follow) == own) else { return Ok(()) };
+        Ok(follow.current.clone().filter(|_| attempt(&follow) == own).map(|current| (follow, current)))
+    }
+
+    /// Runs the deployer, and records its reports. Returns its outcome.
+    async fn begin_release(
+        &self,
+        stack: &str,
+        follow: &Follow,
+        current: &Deployment,
+    ) -> Result<Result<(), Failure>, ControlError> {
         let (sender, mut receiver) = mpsc::channel(MAX_REPORTS);
-        let deploying = async {
-            let order = self.order(stack, &follow, current).await?;
+        let proposing = async {
+            let order = self.order(stack, follow, current).await?;
             let vault = order.vault.clone();
-            let deployed = self.deployer.deploy(&follow, order, sender).await;
-            deployed.map_err(|failure| Failure::new(failure.cause, vault.concealed(&failure.text)))
+            let proposed = self.deployer.propose(follow, order, sender).await;
+            proposed.map_err(|failure| Failure::new(failure.cause, vault.concealed(&failure.text)))
         };
         let recording = async {
             let mut reports = Vec::new();
             while receiver.recv_many(&mut reports, MAX_REPORTS).await > 0 {
-                // Waiting for a release costs nothing.
-                if reports.iter().any(|report| matches!(report, Report::Accepted { .. })) {
-                    drop(slot.take());
-                }
-                self.record(stack, own, |follow| reports.iter().cloned().fold(follow, deployment::reported)).await?;
+                let next = |follow| reports.iter().cloned().fold(follow, deployment::reported);
+                self.record(stack, attempt(follow), next).await?;
                 reports.clear();
             }
             Ok::<_, ControlError>(())
         };
-        let (failure, ()) = tokio::try_join!(async { Ok(deploying.await.err()) }, recording)?;
-        self.record(stack, own, |follow| deployment::ended(follow, failure.clone(), self.now())).await
+        tokio::try_join!(async { Ok(proposing.await) }, recording).map(|(outcome, ())| outcome)
     }
 
     async fn order(&self, stack: &str, follow: &Follow, current: &Deployment) -> Result<Order, Failure> {

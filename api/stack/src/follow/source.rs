@@ -74,7 +74,8 @@ pub(super) fn changed(old: Option<&Source>, request: &FollowRequest) -> Result<S
     if new.environment.is_empty() {
         new.environment.clone_from(&old.environment);
     }
-    let (before, now) = (address(old)?, address(&new)?);
+    let [before, now] = [old, &new].map(|source| address(source).map_err(|error| error.to_string()));
+    let (before, now) = (before?, now?);
     let is_same_host = before.host == now.host && matches!(now.scheme, GitScheme::Https | GitScheme::Ssh);
     // `https://USER@HOST` alone would be read as a token.
     let has_no_password = new.password.0.is_empty() || (new.user.is_empty() && new.password.0 == old.user);
@@ -149,24 +150,32 @@ fn with_options(url: &str, user: &str, request: FollowRequest) -> Result<Source,
     let (url, user, password, ssh_key) = (url.into(), user.into(), Confidential(password), Confidential(ssh_key));
     let source =
         Source { url, user, branch, files, interval, is_admin, password, certificates, ssh_key, no_build, environment };
-    address(&source).map(|_| source)
+    address(&source).map(|_| source).map_err(|error| error.to_string())
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum AddressError {
+    #[error("{0:?} is no branch")]
+    Branch(String),
+    #[error("the name of its user is not valid")]
+    User,
+    #[error(transparent)]
+    Url(#[from] skep_proto::git::GitAddressError),
 }
 
 /// The branch of a source. For SSH it has the user; a password is not part of it.
 ///
 /// # Errors
 /// What is wrong with the address or the branch.
-pub fn address(source: &Source) -> Result<GitAddress, String> {
+pub fn address(source: &Source) -> Result<GitAddress, AddressError> {
     if source.branch.contains(['#', '&', '?', '=']) {
-        return Err(format!("{:?} is no branch", source.branch));
+        return Err(AddressError::Branch(source.branch.clone()));
     }
     let branch = if source.branch.is_empty() { String::new() } else { format!("?branch={}", source.branch) };
-    let address = GitAddress::parse(&format!("{}{branch}", source.url)).map_err(|error| error.to_string())?;
+    let address = GitAddress::parse(&format!("{}{branch}", source.url))?;
     let is_user = source.user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     match address.scheme {
-        GitScheme::Ssh if !is_user || source.user.starts_with('-') => {
-            Err("the name of its user is not valid".to_owned())
-        }
+        GitScheme::Ssh if !is_user || source.user.starts_with('-') => Err(AddressError::User),
         GitScheme::Ssh => Ok(GitAddress { login: source.user.clone(), ..address }),
         GitScheme::Https | GitScheme::Http | GitScheme::Git => Ok(address),
     }

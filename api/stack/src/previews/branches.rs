@@ -29,7 +29,7 @@ pub async fn look(
     }
     let (listed, state) = (deployer.other_branches(follow).await, control.current_state().await?);
     let followed = followed_branches(&*state, project, &follow.source);
-    let heads = listed.and_then(|mut heads| {
+    let heads = listed.map_err(|error| error.to_string()).and_then(|mut heads| {
         heads.retain(|branch, _| settings.matches(branch) && !followed.contains(branch));
         if heads.len() > MAX_BRANCHES {
             return Err(format!("more than {MAX_BRANCHES} branches match: narrow `skep preview set --branches`"));

@@ -47,7 +47,8 @@ impl Run {
         let states = [&state, &self.control.state()];
         let [before, after] = states.map(|state| release::beginnings(&StoredRelease::all(&**state, stack)));
         let has_changed = self.keeper.objects.as_ref().is_some_and(|objects| objects.has_changed(states, stack, at));
-        if has_changed || after.difference(&before).any(|(_, began)| *began <= at) {
+        let is_new = |id, began| !before.iter().any(|old| (old.0, old.1) == (id, began));
+        if has_changed || after.into_iter().any(|(id, began, _)| began <= at && is_new(id, began)) {
             return Err(StackError::Conflict(stack.to_owned()));
         }
 

@@ -3,12 +3,15 @@
 //! | file | decides |
 //! |---|---|
 //! | `ports` | which published ports its new tasks must accept connections on |
-//! | `replaced` | how the objects for an undo are stored |
+//! | `packing`, `replaced` | how it stores its specs, and the objects for an undo |
+//! | `upkeep` | when it is removed |
 
+pub(crate) mod packing;
 pub(crate) mod ports;
 pub(crate) mod replaced;
 #[cfg(test)]
 mod tests;
+pub(crate) mod upkeep;
 
 pub(crate) use skep_backend::release::{Beginnings, StoredRelease, beginnings};
 pub use skep_backend::release::{ReleaseStatus, ServiceStatus};

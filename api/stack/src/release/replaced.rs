@@ -1,20 +1,18 @@
-//! The stored form of what an undo puts back: one document for each object.
-
-use std::sync::Arc;
+//! The stored form of what an undo puts back.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use skep_backend::release::{Earlier, Replaced, StoredRelease};
-use skep_backend::state::ClusterState;
-use skep_proto::model::document::{Kind, Stored};
-use skep_proto::model::secret::SecretData;
-use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{Document, NetworkSpec, NodeId, ServiceSpec};
-
 use skep_backend::apply::Base64;
+use skep_backend::release::{Earlier, Field, Replaced, StoredRelease};
+use skep_backend::state::ClusterState;
+use skep_proto::model::survey::FoundContainer;
+use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 use skep_wire::convert::{decode, encode};
 
+use super::packing;
+use crate::earlier::undo_documents;
+
 #[derive(Serialize, Deserialize)]
-struct Form {
+pub struct Form {
     name: String,
     #[serde(with = "EarlierForm")]
     earlier: Earlier,
@@ -37,20 +35,26 @@ enum EarlierForm {
     },
 }
 
-impl Stored for Form {
-    const KIND: Kind = Kind::Undo;
+impl From<Replaced> for Form {
+    fn from(Replaced { name, earlier }: Replaced) -> Self {
+        Self { name, earlier }
+    }
 }
 
-pub fn content(Replaced { name, earlier }: Replaced) -> SecretData {
-    Form { name, earlier }.content()
+impl From<Form> for Replaced {
+    fn from(Form { name, earlier }: Form) -> Self {
+        Self { name, earlier }
+    }
 }
 
-pub fn read(document: &Document) -> Option<Replaced> {
-    document.read().ok().map(|Form { name, earlier }| Replaced { name, earlier })
+pub fn pack(replaced: Vec<Replaced>) -> Vec<u8> {
+    packing::pack(&Vec::from_iter(replaced.into_iter().map(Form::from)))
 }
 
-pub fn all(state: &dyn ClusterState, of: &StoredRelease) -> Vec<(Arc<Document>, Replaced)> {
-    Replaced::all(state, of, read)
+/// What is damaged cannot be put back, and must not keep the release from its verdict.
+pub fn read(state: &dyn ClusterState, of: &StoredRelease) -> Vec<Replaced> {
+    let Some(bytes) = of.unpack(Field::Replaced) else { return undo_documents::read(state, of) };
+    packing::unpack::<Vec<Form>>(&bytes).unwrap_or_default().into_iter().map(Replaced::from).collect()
 }
 
 /// Writes a spec in the store's own encoding, which unlike Docker's JSON has its registry credentials.

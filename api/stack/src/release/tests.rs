@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use skep_backend::release::as_configs::ShownConfig;
 use skep_operations::listeners::DeadRoute;
-use skep_proto::model::NodeId;
 use skep_proto::model::document::Kind;
+use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::release::Failure;
 use skep_proto::model::survey::FoundContainer;
+use skep_proto::model::{NodeId, ServiceMode};
 
 use super::*;
 use crate::testing::{Cluster, STACK};
@@ -39,7 +41,7 @@ fn failures_displace_neither_the_last_good_revision_nor_its_verdict() {
     cluster.pass(4000);
     let (states, state) = (states(&cluster), cluster.state());
     assert_eq!((states[0], states.len(), StoredRelease::all(&*state, STACK).len()), ("applied", 10, 10));
-    assert_eq!(state.documents(&Kind::Undo.prefix()), []);
+    assert!(StoredRelease::all(&*state, STACK).iter().all(|one| one.release.replaced.is_none()));
 }
 
 #[test]
@@ -93,8 +95,9 @@ fn a_failed_takeover_is_undone_once_the_containers_of_compose_run_again() {
     assert_eq!(failure(&silent).undo.error.unwrap(), "demo-db-1 did not start: run `docker compose up`");
     assert!(crate::takeover::due(&*silent.state(), silent.world.now).is_empty());
 
-    let document = crate::takeover::due(&*cluster.state(), cluster.world.now).remove(0).consumes.unwrap();
-    cluster.execute(Step::RemoveDocument(document.id, document.meta.version).into()).unwrap();
+    let (stack, key) = crate::takeover::due(&*cluster.state(), cluster.world.now).remove(0).starts.unwrap();
+    cluster.execute(crate::takeover::started(&*cluster.state(), &stack, key).unwrap().into()).unwrap();
+    assert!(crate::takeover::due(&*cluster.state(), cluster.world.now).is_empty());
     cluster.pass(1);
     assert_eq!(states(&cluster), ["failed, undone"]);
 }
@@ -104,4 +107,107 @@ fn compose_does_not_get_data_back_that_a_newer_version_has_opened() {
     let cluster = failed_takeover("db:2");
     let stopped = String::from_iter(failure(&cluster).undo.stopped);
     assert_eq!((&*running(&cluster), &*stopped), ("db=db:2 web=crashes", "demo-db-1"));
+}
+
+/// A file whose specs do not get smaller when they are packed: 20 services with `bytes` of noise each.
+fn large(tag: u64, bytes: usize, rest: &str) -> String {
+    let mut noise = vec![0; bytes];
+    let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(tag);
+    let mut service = |n| {
+        rand::RngCore::fill_bytes(&mut random, &mut noise);
+        format!("s{n}: {{image: 'x:{tag}', restart: always, labels: {{noise: 'x{}'}}}}, ", hex::encode(&noise))
+    };
+    format!("services: {{{}{rest}}}", String::from_iter((0..20).map(&mut service)))
+}
+
+fn parts(cluster: &Cluster) -> Vec<String> {
+    let all = cluster.state().documents(&Kind::ReleasePart.prefix());
+    all.iter().map(|part| part.name().trim_start_matches('0').to_owned()).collect()
+}
+
+#[test]
+fn a_release_is_one_document_that_no_api_returns_whole() {
+    let mut cluster = Cluster::new();
+    cluster.apply("services: {web: {image: 'x:1'}}");
+    cluster.store(&cluster.request("services: {web: {image: 'x:2'}}"));
+    let state = cluster.state();
+    let others = [Kind::Undo, Kind::ReleasePart, Kind::Apply, Kind::Target].map(|kind| state.documents(&kind.prefix()));
+    assert_eq!((state.configs(), others.concat()), (vec![], vec![]));
+    let release = StoredRelease::all(&*state, STACK).pop().unwrap().release;
+    assert!(release.specs.is_some() && release.replaced.is_some());
+    let shown = serde_json::json!(release);
+    assert_eq!((shown.get("specs"), shown.get("replaced")), (None, None));
+}
+
+#[test]
+fn a_large_release_continues_in_parts_that_end_with_their_use() {
+    let mut cluster = Cluster::new();
+    cluster.apply(&large(1, 2000, ""));
+    cluster.store(&cluster.request(&large(2, 50_000, &format!("worker: {CRASHES}"))));
+    assert_eq!(parts(&cluster), ["1.specs.0", "2.replaced.0", "2.specs.0", "2.specs.1"]);
+    cluster.settle();
+    assert_eq!((states(&cluster), running(&cluster).matches("x:1").count()), (vec!["applied", "failed, undone"], 20));
+    assert_eq!(parts(&cluster), ["1.specs.0", "2.specs.0", "2.specs.1"]);
+
+    // As `docker stack rm` does, with the names that it has listed.
+    let name = |one: &ShownConfig| one.config.spec.annotations.name.clone();
+    let names = Vec::from_iter(ShownConfig::all(&*cluster.state(), None).iter().map(name));
+    assert_eq!(names, ["demo.revision.1.1", "demo.revision.2.1", "demo.revision.2.2"]);
+    for (listed, left) in names.iter().rev().zip([(1, 3), (1, 2), (0, 1)]) {
+        let found = ShownConfig::find(&*cluster.state(), listed).remove(0);
+        assert_eq!(ShownConfig::find(&*cluster.state(), &found.config.id.to_string())[0].config, found.config);
+        cluster.execute(found.removal().into()).unwrap();
+        assert_eq!((cluster.history().revisions.len(), cluster.history().next_number()), left, "{listed}");
+    }
+    assert_eq!(parts(&cluster), [""; 0]);
+    cluster.pass(4000);
+    assert_eq!(cluster.state().documents(&Kind::Release.prefix()), []);
+}
+
+#[test]
+fn a_damaged_release_refuses_applies_until_it_is_removed() {
+    let mut cluster = Cluster::new();
+    cluster.apply(&large(1, 2000, ""));
+    cluster.put(&Release::path(STACK, 1), SecretData("{".into()));
+    let error = crate::revisions::history(&*cluster.state(), STACK).unwrap_err().to_string();
+    assert!(error.contains("releases.skep/demo/000000000001 is damaged"), "{error}");
+    cluster.execute(Step::remove(&cluster.state().document(&Release::path(STACK, 1)).unwrap()).into()).unwrap();
+    cluster.pass(1);
+    assert_eq!((parts(&cluster).len(), cluster.history().next_number()), (0, 1));
+}
+
+#[test]
+fn an_undo_repeats_no_step_although_the_cluster_keeps_a_part_of_the_present_spec() {
+    let file = |tag, rest: &str| {
+        format!(
+            "services: {{web: {{image: x, restart: always, deploy: {{x-autoscale: {{min: 1, max: {tag}, requests: 10}}}}, x-route: a.test}}, {rest}}}"
+        )
+    };
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(4, ""));
+    cluster.store(&cluster.request(&file(5, &format!("worker: {CRASHES}"))));
+    cluster.change_service("demo_web", |web| web.spec.mode = ServiceMode::Replicated { replicas: 3 });
+    cluster.settle();
+    assert_eq!(states(&cluster), ["applied", "failed, undone"]);
+    assert!(cluster.service("demo_web").spec.annotations.labels.values().any(|value| value == "4"));
+}
+
+#[test]
+fn an_undo_that_waits_for_a_refused_step_leaves_alone_what_it_has_restored() {
+    let file =
+        |port, rest: &str| format!("services: {{web: {{image: x, restart: always, ports: ['{port}:1']}}, {rest}}}");
+    let mut cluster = Cluster::new();
+    cluster.apply(&file(81, "old: {image: x, restart: always}"));
+    cluster.store(&cluster.request(&file(82, &format!("worker: {CRASHES}"))));
+    cluster.stack = "other";
+    cluster.store(&cluster.request(&file(81, "")));
+    cluster.stack = STACK;
+    cluster.pass(1);
+    cluster.pass(6);
+    assert_eq!(states(&cluster), ["applied", "failed, being undone"]);
+    cluster.remove_service("demo_old");
+    cluster.pass(6);
+    cluster.pass(60);
+    assert!(failure(&cluster).undo.error.unwrap().contains("81"));
+    assert_eq!(cluster.state().service_named("demo_old"), None);
 }

@@ -53,7 +53,7 @@ mod token;
 mod top;
 pub mod volume;
 
-pub use apply::commit::apply_commit;
+pub use apply::commit::propose_commit;
 pub use connection::{Connection, block_on};
 use tasks::{TaskFlags, TasksOf};
 

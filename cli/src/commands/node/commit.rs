@@ -1,4 +1,4 @@
-//! `skep apply-commit`: confines the process to a checkout, and applies it (`daemon/src/repositories.rs`).
+//! `skep propose-commit`: confines the process to a checkout, and proposes it as a release (`daemon/src/repositories.rs`).
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use clap::Args;
 use rustix::process::{Gid, Uid};
 use rustix::thread;
 use skep_client::client::Client;
-use skep_client::commands::{apply_commit, block_on};
+use skep_client::commands::{block_on, propose_commit};
 use skep_daemon::repositories::{CHECKOUT, SOCKET};
 
 const NOBODY: u32 = 65534;
@@ -27,6 +27,6 @@ pub fn run(flags: ConfinedFlags) -> anyhow::Result<()> {
         thread::set_thread_gid(Gid::from_raw(NOBODY))?;
         thread::set_thread_uid(Uid::from_raw(NOBODY))
     };
-    confine().context("confining the apply to its checkout")?;
-    block_on(apply_commit(&Client::new(format!("/{SOCKET}"))))
+    confine().context("confining the process to its checkout")?;
+    block_on(propose_commit(&Client::new(format!("/{SOCKET}"))))
 }

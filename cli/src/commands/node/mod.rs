@@ -22,7 +22,7 @@ pub enum Command {
     BackupWorker,
     /// Apply a commit of a followed repository; started by the daemon
     #[command(hide = true)]
-    ApplyCommit(commit::ConfinedFlags),
+    ProposeCommit(commit::ConfinedFlags),
     /// Run a whole cluster on this machine, for trials and tests
     Lab(lab::LabCommand),
 }
@@ -54,7 +54,7 @@ impl Command {
             Self::Daemon(flags) => skep_daemon::run(*flags, crate::COMMIT),
             Self::Net(flags) => skep_daemon::net::run(flags),
             Self::BackupWorker => Ok(skep_backup::worker::main()),
-            Self::ApplyCommit(flags) => commit::run(flags).map(|()| ExitCode::SUCCESS),
+            Self::ProposeCommit(flags) => commit::run(flags).map(|()| ExitCode::SUCCESS),
             Self::Lab(command) => lab::run(command),
         }
     }

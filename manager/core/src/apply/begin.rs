@@ -16,7 +16,7 @@ use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
-/// A release has the same number as its revision, unless it repeats a revision that skep 0.5.0 or earlier stored.
+/// A release has the same number as its revision, unless it repeats one of 0.5.0 that is not converted yet.
 #[derive(Clone, Copy)]
 pub struct Number {
     pub revision: u64,
@@ -120,8 +120,7 @@ pub fn release(
         }
         replaced
             .retain(|_, one| has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created));
-        let before =
-            Vec::from_iter(Replaced::all(state, other, proposal.read_replaced).into_iter().map(|(_, one)| one));
+        let before = (proposal.read_replaced)(state, other);
         // An undo does not bring back a service whose storage has passed to a service that has served, because both
         // would write to that storage.
         let served = other.release.services.keys().filter(|name| has_served(name));

@@ -96,17 +96,13 @@ pub(crate) fn decide(
         completed_before: one_offs::completed(history.last(), state),
         ..Revision::default()
     });
-    let mut unneeded = Vec::new();
-    if let Some(revision) = &revision {
-        let displaced = history.push(revision.clone());
-        changes.extend(displaced.iter().map(|config| removal(config)));
-        unneeded = if displaced.is_empty() { unneeded } else { unneeded_files(proposal, &history, observed) };
-    }
+    let displaced = revision.clone().map(|revision| history.push(revision)).unwrap_or_default();
+    let unneeded = if displaced.is_empty() { Vec::new() } else { unneeded_files(proposal, &history, observed) };
     let writes = !changes.is_empty() || revision.is_some();
     accepted.release = if writes { None } else { begin::running(state, &wanted.name, accepted.revision) };
     let apply = (writes || (accepted.release.is_none() && !accepted.awaited.is_empty())).then(|| {
         let release = begin::release(proposal, &plan, (&accepted, number), remarks.takeover, state, state.now());
-        Apply { release, revision, changes, unneeded }
+        Apply { release, revision, displaced, changes, unneeded }
     });
     Ok(Decision { plan, refusals, warnings, accepted: Some(accepted), apply })
 }

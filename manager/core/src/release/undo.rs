@@ -1,9 +1,9 @@
 //! Undoes the changes of a failed release.
 //!
+//! The steps are computed from the state and never stored, so any leader can continue.
 //! No apply begins while the leader writes an undo, so that no plan is based on a stack that is half undone.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use skep_cluster::release::{Earlier, Member, Replaced, StoredRelease, next_number, with_network_names};
@@ -12,15 +12,12 @@ use skep_cluster::state::ClusterState;
 use skep_proto::model::service::{FailureAction, UpdateState};
 use skep_proto::model::service_storage::Rewrite;
 use skep_proto::model::stack::release::{Cause, Failure, Part, State, Undo};
-use skep_proto::model::{Document, Service, ServiceSpec, Timestamp};
+use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::text::listed;
 
 use super::judge::is_stalled;
 use super::{status, undo_choice};
 use crate::view::View;
-
-/// What a release has replaced, with the documents that hold it.
-pub(super) type Before = [(Arc<Document>, Replaced)];
 
 /// How long an undo waits for the tasks of a failed release to exit, and for Compose's containers to start again.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(180);
@@ -32,7 +29,7 @@ const SETTLING_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn decide(
     state: &View,
     one: &StoredRelease,
-    replaced: &Before,
+    replaced: &[Replaced],
     mut failure: Failure,
     now: Timestamp,
 ) -> State {
@@ -61,7 +58,7 @@ pub(super) fn decide(
         failure.undo.closed = undo_choice::closed_routes(state, replaced, &failure.undo);
     }
     if failure.undo.restarted.is_empty() {
-        failure.undo.stopped = replaced.iter().filter_map(|(_, one)| Some(one.container()?.name.clone())).collect();
+        failure.undo.stopped = replaced.iter().filter_map(|one| Some(one.container()?.name.clone())).collect();
     }
     if failure.undo.is_empty() && failure.cause != Cause::RolledBack {
         State::Failed(failure)
@@ -80,7 +77,7 @@ pub(super) fn is_untouched(one: &StoredRelease, service: &Service) -> bool {
 pub(super) fn advance(
     state: &View,
     one: &StoredRelease,
-    replaced: &Before,
+    replaced: impl FnOnce() -> Vec<Replaced>,
     failure: &Failure,
     is_superseded: bool,
     now: Timestamp,
@@ -98,15 +95,26 @@ pub(super) fn advance(
         }
         Some(began) => {
             // Only a manager of an earlier version begins an apply during an undo, and so supersedes the release.
-            let steps = if is_superseded { Vec::new() } else { steps(state, one, replaced, undo) };
+            let replaced = if is_superseded { Vec::new() } else { replaced() };
+            let removals = if is_superseded { Vec::new() } else { removals(state, undo) };
+            if !removals.is_empty() {
+                return removals;
+            }
+            let waiting = replaced.iter().filter(|old| one.hands_back(old));
+            let waiting = Vec::from_iter(waiting.map(|old| old.name.clone()));
+            let (steps, done) = restores(state, one, &replaced, undo);
+            // A refused step or a container can delay the end of the undo for minutes. What a user does to the other objects
+            // in that time must stay.
+            if !done.is_empty() && (!steps.is_empty() || !waiting.is_empty()) {
+                let done = undo.done.iter().cloned().chain(done).collect();
+                return vec![one.with_state(State::Undoing(with(Undo { done, ..undo.clone() }))).into()];
+            }
             if !steps.is_empty() {
                 return steps;
             }
-            let waiting = replaced.iter().filter(|(_, old)| one.hands_back(old));
-            let waiting = Vec::from_iter(waiting.map(|(_, old)| old.name.clone()));
-            if waiting.is_empty() || is_superseded {
+            if waiting.is_empty() {
                 let apply = Some(next_number(state, one.stack()) - u64::from(is_superseded));
-                Some(one.with_state(State::Undoing(with(Undo { apply, ..undo.clone() }))))
+                Some(one.with_state(State::Undoing(with(Undo { apply, done: BTreeSet::new(), ..undo.clone() }))))
             } else {
                 let why = format!("{} did not start: run `docker compose up`", listed(&waiting, "and"));
                 if now >= began.after(HAND_BACK_TIMEOUT) { one.abort(state, &why) } else { None }
@@ -120,7 +128,7 @@ pub(super) fn advance(
 fn watch(state: &View, one: &StoredRelease, failure: &Failure, is_superseded: bool, now: Timestamp) -> Option<Step> {
     let undo = &failure.undo;
     let failed = |undo: Undo| Some(one.with_state(State::Failed(Failure { undo, ..failure.clone() })));
-    if let Some(name) = relapsed(state, undo, now) {
+    if let Some(name) = undo.versions.keys().find(|name| has_relapsed(state, undo, name)) {
         let mut undo = Undo { error: Some(format!("service {name} has returned to the new version")), ..undo.clone() };
         undo.restored.remove(name);
         return failed(undo);
@@ -169,51 +177,53 @@ fn unstarted(state: &View, undo: &Undo, now: Timestamp) -> BTreeSet<String> {
     kept.filter(|one| !one.is_ready() && !one.rollout.has_started).map(|one| one.name().to_owned()).collect()
 }
 
-/// Finds a service whose restored spec has failed too, so that it was rolled back to the new version.
-fn relapsed<'a>(state: &View, undo: &'a Undo, now: Timestamp) -> Option<&'a String> {
-    undo.versions.iter().find_map(|(name, version)| {
-        let member = Member::of(state, name, now)?;
-        (member.is_rolled_back() && member.service.spec_version == *version).then_some(name)
-    })
-}
-
-/// The next writes of an undo; none when it is done.
-fn steps(state: &View, one: &StoredRelease, replaced: &Before, undo: &Undo) -> Vec<Action> {
-    // Added services are removed first, because they may hold the ports, routes and volumes of the services to restore.
+/// The added services are removed first, because they may hold the ports, routes and volumes of the services to restore.
+fn removals(state: &View, undo: &Undo) -> Vec<Action> {
     let added = undo.removed.iter().filter_map(|name| state.service_named(name));
-    let removals = Vec::from_iter(
-        added.filter(|service| !service.pending_delete).map(|service| Step::RemoveService(service.id).into()),
-    );
-    if !removals.is_empty() {
-        return removals;
-    }
-    let networks = state.networks();
-    let action = |(document, Replaced { name, earlier }): (Arc<Document>, Replaced)| {
-        let step = match earlier {
-            Earlier::Network(_) if networks.iter().any(|network| network.spec.annotations.name == name) => None,
-            Earlier::Container { .. } => return None,
-            Earlier::Network(spec) => Some(Step::CreateNetwork(spec)),
-            Earlier::Service { .. } if !undo.restored.contains(&name) => None,
-            Earlier::Service { spec, has_completed, .. } => restore(state, one, *spec, has_completed),
-        };
-        Some(match step {
-            Some(step) => Action { step, concerns: vec![document.id], consumes: vec![document.id] },
-            None => Step::RemoveDocument(document.id, document.meta.version).into(),
-        })
-    };
-    replaced.iter().cloned().filter_map(action).collect()
+    added.filter(|service| !service.pending_delete).map(|service| Step::RemoveService(service.id).into()).collect()
 }
 
-/// Returns the step that restores the earlier spec of a service. Returns `None` if the service has already been rolled
-/// back, or if a user has changed or removed it.
+/// Returns the steps that put networks and services back, and the keys of those that need no step any longer.
+fn restores(state: &View, one: &StoredRelease, replaced: &[Replaced], undo: &Undo) -> (Vec<Action>, Vec<String>) {
+    let (networks, mut steps, mut done) = (state.networks(), Vec::new(), Vec::new());
+    for old in replaced.iter().filter(|old| !undo.done.contains(&old.key())) {
+        let step = match &old.earlier {
+            Earlier::Network(spec) => {
+                let is_missing = networks.iter().all(|network| network.spec.annotations.name != old.name);
+                is_missing.then(|| Step::CreateNetwork(spec.clone()))
+            }
+            Earlier::Service { spec, has_completed, .. } if undo.restored.contains(&old.name) => {
+                restore(state, one, (**spec).clone(), *has_completed).filter(|_| !has_relapsed(state, undo, &old.name))
+            }
+            Earlier::Service { .. } | Earlier::Container { .. } => continue,
+        };
+        match step {
+            Some(step) => steps.push(step.into()),
+            None => done.push(old.key()),
+        }
+    }
+    (steps, done)
+}
+
+/// Whether the restored spec of a service has failed too, so that the service was rolled back to the new version.
+fn has_relapsed(state: &View, undo: &Undo, name: &str) -> bool {
+    let member = Member::of(state, name, state.now());
+    member.is_some_and(|one| one.is_rolled_back() && undo.versions.get(name) == Some(&one.service.spec_version))
+}
+
+/// Returns the step that restores the earlier spec of a service. Returns `None` if the service has that spec again, or if
+/// a user has changed or removed it.
 fn restore(state: &View, one: &StoredRelease, spec: ServiceSpec, has_completed: bool) -> Option<Step> {
     let Some(present) = state.service_named(&spec.annotations.name) else {
         let was_removed = !one.release.services.contains_key(&spec.annotations.name);
         return was_removed.then_some(Step::RestoreService { present: None, spec, has_completed });
     };
-    let spec = as_restored(state, spec, &present)?;
+    let spec = as_restored(state, spec, &present).filter(|_| is_untouched(one, &present))?;
     let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
-    is_untouched(one, &present).then_some(step)
+    // The admission keeps parts of the present spec, such as the autoscaler's count. Only it knows what is left to change.
+    let mut trial = state.trial();
+    let after = trial.execute(step.clone()).ok().and_then(|()| trial.state().service(present.id));
+    after.is_none_or(|after| after.spec != present.spec).then_some(step)
 }
 
 /// An earlier spec as an undo writes it; `None` if the service has it already.

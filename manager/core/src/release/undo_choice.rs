@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_cluster::release::{Earlier, Member, StoredRelease};
+use skep_cluster::release::{Earlier, Member, Replaced, StoredRelease};
 use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::{Condition, Dependency};
 use skep_proto::model::service::FailureAction;
@@ -22,16 +22,15 @@ use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{ServiceSpec, Timestamp, route};
 use skep_proto::reference::Reference;
 
-use super::undo::{Before, as_restored, is_untouched};
+use super::undo::{as_restored, is_untouched};
 use crate::view::View;
 
-pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &Before, culprit: &str, now: Timestamp) -> Undo {
+pub(super) fn choose(state: &View, one: &StoredRelease, replaced: &[Replaced], culprit: &str, now: Timestamp) -> Undo {
     let mut undo = Undo::default();
-    let earlier = BTreeMap::from_iter(replaced.iter().filter_map(|(_, one)| Some((&one.name, one.service()?))));
-    let was_running =
-        replaced.iter().filter(|(_, one)| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
-    let was_running = BTreeSet::from_iter(was_running.map(|(_, one)| &one.name));
-    let containers = Vec::from_iter(replaced.iter().filter_map(|(_, one)| one.container()));
+    let earlier = BTreeMap::from_iter(replaced.iter().filter_map(|one| Some((&one.name, one.service()?))));
+    let was_running = replaced.iter().filter(|one| matches!(one.earlier, Earlier::Service { was_running: true, .. }));
+    let was_running = BTreeSet::from_iter(was_running.map(|one| &one.name));
+    let containers = Vec::from_iter(replaced.iter().filter_map(|one| one.container()));
     let mut services = state.services();
     services.retain(|service| service.spec.annotations.is_of(one.stack()));
     let mut specs = services.iter().map(|service| &service.spec).chain(earlier.values().copied());
@@ -139,12 +138,12 @@ fn is_running_one_off(member: &Member) -> bool {
 }
 
 /// See [`Undo::closed`].
-pub(super) fn closed_routes(state: &View, replaced: &Before, undo: &Undo) -> BTreeSet<String> {
+pub(super) fn closed_routes(state: &View, replaced: &[Replaced], undo: &Undo) -> BTreeSet<String> {
     let removed = Vec::from_iter(undo.removed.iter().filter_map(|name| state.service_named(name)));
     let routes = removed.iter().flat_map(|service| service.spec.routes());
     let mut closed = BTreeSet::from_iter(routes.filter(|route| route.has_guard()).map(route::Route::address));
-    let restored = replaced.iter().filter(|(_, old)| undo.restored.contains(&old.name));
-    for served in restored.filter_map(|(_, old)| old.service()).flat_map(ServiceSpec::routes) {
+    let restored = replaced.iter().filter(|old| undo.restored.contains(&old.name));
+    for served in restored.filter_map(|old| old.service()).flat_map(ServiceSpec::routes) {
         closed.remove(&served.address());
     }
     closed

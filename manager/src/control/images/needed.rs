@@ -5,17 +5,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use skep_backend::stacks::StackPlanner;
 use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::document::Kind;
 use skep_proto::model::image_transfer::repository_of_stack;
-use skep_proto::model::{ConfigId, ServiceSpec};
+use skep_proto::model::{ServiceSpec, Version};
 use skep_proto::reference::Reference;
 
 use crate::control::View;
 use crate::store::State;
 
+/// The ids and versions of configs and releases.
+type Sources = Vec<(u128, Version)>;
+
 pub struct NeededImages {
     planners: Vec<Arc<dyn StackPlanner>>,
-    /// The keys of the revisions, with the configs that they were read from. Every node asks, and reading is slow.
-    of_revisions: Mutex<(Vec<ConfigId>, BTreeSet<String>)>,
+    /// The keys of the revisions, with the objects that they were read from. Every node asks, and reading is slow.
+    of_revisions: Mutex<(Sources, BTreeSet<String>)>,
 }
 
 impl NeededImages {
@@ -30,12 +34,15 @@ impl NeededImages {
         let specs = services.flat_map(|s| [Some(&s.spec), s.previous.as_ref().map(|previous| &previous.spec)]);
         let images = BTreeSet::from_iter(specs.flatten().flat_map(|spec| spec.task.images()));
         let of_services = BTreeSet::from_iter(images.into_iter().map(key));
-        let configs = Vec::from_iter(state.configs().values().map(|config| config.id));
+        let (configs, prefix) =
+            (state.configs().values().map(|one| (one.id.0, one.meta.version)), Kind::Release.prefix());
+        let releases = state.documents().named_with_prefix(&prefix).map(|one| (one.id.0, one.meta.version));
+        let sources = Vec::from_iter(configs.chain(releases));
         let mut known = self.of_revisions.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0 != configs {
+        if known.0 != sources {
             let view = View(state);
             let images = BTreeSet::from_iter(self.planners.iter().flat_map(|planner| planner.kept_images(&view)));
-            *known = (configs, images.iter().map(|image| key(image)).collect());
+            *known = (sources, images.iter().map(|image| key(image)).collect());
         }
         asked.retain(|key| of_services.contains(key) || repositories.contains(key) || known.1.contains(key));
         asked

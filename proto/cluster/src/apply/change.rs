@@ -114,7 +114,7 @@ impl Change {
             let is_new = stored.as_ref().is_none_or(|stored| stored.content != content);
             is_new.then(|| Step::Put(Draft::new(stored.as_deref(), path, content)))
         };
-        let remove = |path: &str| state.document(path).map(|one| Step::RemoveDocument(one.id, one.meta.version));
+        let remove = |path: &str| state.document(path).map(|one| Step::remove(&one));
         let is_meant = |id: &str, found: &dyn ToString| id.is_empty() || id == found.to_string();
         Ok(match self.wanted.clone() {
             Object::Stack(change) => put(Stack::path(name), state.stack(name)?.with(*change).content()),

@@ -1,6 +1,6 @@
 //! The revisions of a stack, as a plan reads them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::stack::release::State;
@@ -16,19 +16,19 @@ pub struct History {
     /// Complete revisions, oldest first.
     pub revisions: Vec<Revision>,
     /// The stack as it may be after an incomplete apply or an undo.
-    pub attempt: Option<Wanted>,
+    pub left: Option<Wanted>,
     /// By service, its spec at the last apply, with the cluster's values in the [unsettled](Wanted::unsettled) fields.
     pub unsettled: BTreeMap<String, ServiceSpec>,
-    /// The configs that store each revision, also an incomplete one.
-    pub configs: BTreeMap<u64, Vec<Arc<Config>>>,
-    /// The configs that the next apply removes.
+    /// Those of all revisions, also of incomplete ones.
+    pub numbers: BTreeSet<u64>,
+    /// The configs that an incomplete apply of an earlier manager has left. The next apply removes them.
     pub obsolete: Vec<Arc<Config>>,
 }
 
 impl History {
     /// The stack at the last apply, complete or not.
     pub fn last_wanted(&self) -> Option<&Wanted> {
-        self.attempt.as_ref().or(self.last().map(|last| &last.wanted))
+        self.left.as_ref().or(self.last().map(|last| &last.wanted))
     }
 
     /// 0 without a revision.
@@ -41,7 +41,7 @@ impl History {
     }
 
     pub fn next_number(&self) -> u64 {
-        self.configs.keys().next_back().map_or(1, |last| last.saturating_add(1))
+        self.numbers.last().map_or(1, |last| last.saturating_add(1))
     }
 
     /// Whether the variable had a value only in releases that have been undone completely.
@@ -55,16 +55,17 @@ impl History {
             && has_value(self.revisions.iter().rfind(|one| !is_undone(one))) == Some(false)
     }
 
-    /// Adds a revision, and returns the configs of the oldest revisions, which are dropped to make room. The last good
-    /// revision is never dropped.
-    pub fn push(&mut self, revision: Revision) -> Vec<Arc<Config>> {
+    /// Adds a revision, and returns the numbers of the oldest revisions, which are dropped to make room. The last good
+    /// revision is never dropped, nor is one whose release is open.
+    pub fn push(&mut self, revision: Revision) -> Vec<u64> {
         let good =
             self.revisions.iter().rfind(|one| !one.failed && one.state != Some(State::Running)).map(|one| one.number);
-        let excess = (self.configs.len() + 1).saturating_sub(MAX_REVISIONS);
-        let oldest = Vec::from_iter(self.configs.keys().copied().filter(|number| Some(*number) != good).take(excess));
-        let dropped = oldest.iter().filter_map(|number| self.configs.remove(number)).flatten().collect();
-        self.revisions.retain(|kept| self.configs.contains_key(&kept.number));
+        let excess = (self.numbers.len() + 1).saturating_sub(MAX_REVISIONS);
+        let open = self.revisions.iter().filter(|one| one.state.as_ref().is_some_and(State::is_open));
+        let kept = Vec::from_iter(open.map(|one| one.number).chain(good));
+        let oldest = Vec::from_iter(self.numbers.iter().copied().filter(|number| !kept.contains(number)).take(excess));
+        self.revisions.retain(|kept| !oldest.contains(&kept.number));
         self.revisions.push(revision);
-        dropped
+        oldest
     }
 }

@@ -98,6 +98,8 @@ pub struct Apply {
     pub release: NewRelease,
     /// `None` if the files are those of the last revision.
     pub revision: Option<Revision>,
+    /// The numbers of the revisions that it drops from the history.
+    pub displaced: Vec<u64>,
     /// Ordered so that the admission accepts each change.
     pub changes: Vec<Change>,
     /// Removes the secrets and configs that were needed only by the revisions which this apply drops from the history.

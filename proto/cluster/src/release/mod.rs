@@ -1,6 +1,8 @@
 //! The releases of stacks as they are stored. An API begins them, and the core gives their verdicts.
 
+pub mod as_configs;
 mod member;
+mod packed;
 mod replaced;
 mod status;
 
@@ -8,11 +10,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::model::document::Kind;
+use skep_proto::labels::REVISION_LABEL;
+use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::stack::release::{Cause, Failure, Release, State, Undo, Written};
-use skep_proto::model::{Document, DocumentId, Timestamp};
+use skep_proto::model::{Annotations, Document, DocumentId, Timestamp};
 
 pub use self::member::{Member, STARTED};
+pub use self::packed::{Field, PART_BYTES};
 pub use self::replaced::{Earlier, ReadReplaced, Replaced, with_network_names};
 pub use self::status::{ReleaseStatus, ServiceStatus};
 use crate::stacks::{Draft, Step};
@@ -28,18 +32,29 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct StoredRelease {
     pub document: Arc<Document>,
     pub release: Release,
+    parts: Vec<Arc<Document>>,
 }
 
 impl StoredRelease {
-    /// Oldest first. One that cannot be read is a finding.
+    /// # Errors
+    /// [`Unreadable`], which is a finding too.
+    pub fn read(state: &dyn ClusterState, document: Arc<Document>) -> Result<Self, Unreadable> {
+        let release: Release = document.read()?;
+        Ok(Self { parts: state.documents(&packed::prefix(document.namespace(), release.number)), release, document })
+    }
+
+    /// Oldest first, with the [unjudged](Release::is_unjudged) ones.
+    pub fn each(state: &dyn ClusterState, stack: &str) -> impl Iterator<Item = Result<Self, Unreadable>> {
+        state.documents(&Kind::Release.path(stack, "")).into_iter().map(move |document| Self::read(state, document))
+    }
+
+    /// Those that the leader judges, oldest first.
     pub fn all(state: &dyn ClusterState, stack: &str) -> Vec<Self> {
-        let documents = state.documents(&Kind::Release.path(stack, "")).into_iter();
-        documents.filter_map(|document| Some(Self { release: document.read().ok()?, document })).collect()
+        Self::each(state, stack).flatten().filter(|one| !one.release.is_unjudged).collect()
     }
 
     pub fn numbered(state: &dyn ClusterState, stack: &str, number: u64) -> Option<Self> {
-        let document = state.document(&Release::path(stack, number))?;
-        Some(Self { release: document.read().ok()?, document })
+        Self::read(state, state.document(&Release::path(stack, number))?).ok()
     }
 
     pub fn stack(&self) -> &str {
@@ -59,16 +74,27 @@ impl StoredRelease {
         }
     }
 
-    /// The write is refused if another one came first, so a release gets one verdict.
+    /// Writes its next version. The write is refused if another one came first, so a release gets one verdict.
+    pub fn with(&self, mut release: Release) -> Step {
+        release.replaced.take_if(|_| !release.state.is_open());
+        let (put, removals) = (Step::Put(Draft::update(&self.document, &release)), self.remove_parts(&release));
+        if removals.is_empty() { put } else { Step::Together([vec![put], removals].concat()) }
+    }
+
     pub fn with_state(&self, state: State) -> Step {
-        Step::Put(Draft::update(&self.document, &Release { state, ..self.release.clone() }))
+        self.with(Release { state, ..self.release.clone() })
+    }
+
+    /// Takes it out of the stack's history. Its verdict stays for a while, because a client may be waiting for that.
+    pub fn without_specs(&self) -> Step {
+        self.with(Release { specs: None, ..self.release.clone() })
     }
 
     /// Fails it before its last transaction.
     pub fn incomplete(&self, why: &str, now: Timestamp) -> Step {
         let state = State::Failed(Failure::new(Cause::Incomplete, "", skep_proto::text::clip(why).to_owned()));
         let written = Some(Written { at: now, index: self.document.meta.version.0 });
-        Step::Put(Draft::update(&self.document, &Release { state, written, ..self.release.clone() }))
+        self.with(Release { state, written, ..self.release.clone() })
     }
 
     /// Fails it because its undo cannot be written; `None` if it is not being undone.
@@ -88,26 +114,35 @@ impl StoredRelease {
         self.abort(state, why)
     }
 
-    /// Whether this is a container of Compose that its undo starts again.
+    /// Whether this is a container of Compose that its undo has yet to start again.
     pub fn hands_back(&self, replaced: &Replaced) -> bool {
-        self.undo().zip(replaced.container()).is_some_and(|(undo, found)| undo.restarted.contains(&found.name))
+        let is_due = |undo: &Undo, name| undo.restarted.contains(name) && !undo.done.contains(&replaced.key());
+        self.undo().zip(replaced.container()).is_some_and(|(undo, found)| is_due(undo, &found.name))
     }
 }
 
-/// The number after those of a stack's releases.
+/// The number after those of the releases that the leader judges.
 pub fn next_number(state: &dyn ClusterState, stack: &str) -> u64 {
-    let documents = state.documents(&Kind::Release.path(stack, "")).into_iter();
-    let after = documents.filter_map(|document| document.name().parse::<u64>().ok()).map(|last| last.saturating_add(1));
-    after.chain(StoredRelease::all(state, stack).iter().filter_map(|one| one.undo()?.apply)).max().unwrap_or(1)
+    let all = StoredRelease::all(state, stack);
+    let after = all.iter().map(|one| one.release.number.saturating_add(1));
+    after.chain(all.iter().filter_map(|one| one.undo()?.apply)).max().unwrap_or(1)
 }
 
-/// When each release and each undo began to change its stack.
-pub type Beginnings = BTreeSet<(DocumentId, Timestamp)>;
+/// Whether the stack has the specs of any release, also in the configs of an earlier version.
+pub fn has_history(state: &dyn ClusterState, stack: &str) -> bool {
+    let is_revision = |config: &Annotations| config.is_of(stack) && config.labels.contains_key(REVISION_LABEL);
+    StoredRelease::each(state, stack).any(|one| one.is_ok_and(|one| one.release.specs.is_some()))
+        || state.configs().iter().any(|config| is_revision(&config.spec.annotations))
+}
+
+/// When each release and each undo began to change its stack, with the number of the release.
+pub type Beginnings = BTreeSet<(DocumentId, Timestamp, u64)>;
 
 pub fn beginnings(all: &[StoredRelease]) -> Beginnings {
     let of = |one: &StoredRelease| {
+        let (id, number) = (one.document.id, one.release.number);
         let times = [Some(one.document.meta.created_at), one.undo().and_then(|undo| undo.began)];
-        times.into_iter().flatten().zip(std::iter::repeat(one.document.id))
+        times.into_iter().flatten().map(move |at| (id, at, number))
     };
-    all.iter().flat_map(of).map(|(at, id)| (id, at)).collect()
+    all.iter().flat_map(of).collect()
 }

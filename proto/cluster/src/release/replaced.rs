@@ -1,16 +1,13 @@
 //! What a release has replaced, and an undo puts back.
 
-use std::sync::Arc;
-
-use skep_proto::model::document::Kind;
 use skep_proto::model::survey::FoundContainer;
-use skep_proto::model::{Document, NetworkSpec, NodeId, ServiceSpec};
+use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 
 use super::StoredRelease;
 use crate::state::ClusterState;
 
-/// Reads a document of [`Kind::Undo`]. An API supplies it, since a network is stored in Docker's JSON.
-pub type ReadReplaced = fn(&Document) -> Option<Replaced>;
+/// Unpacks what a release has replaced. An API supplies it, since it knows the stored forms.
+pub type ReadReplaced = fn(&dyn ClusterState, &StoredRelease) -> Vec<Replaced>;
 
 /// An object as it was before a release changed or removed it.
 #[derive(Clone)]
@@ -36,14 +33,13 @@ pub enum Earlier {
 }
 
 impl Replaced {
-    pub fn all(state: &dyn ClusterState, of: &StoredRelease, read: ReadReplaced) -> Vec<(Arc<Document>, Self)> {
-        let documents = state.documents(&Kind::Undo.path(of.stack(), &format!("{}.", of.release.number)));
-        documents.into_iter().filter_map(|document| read(&document).map(|one| (document, one))).collect()
-    }
-
-    /// A network may have the name of a service.
-    pub fn key(&self) -> (bool, String) {
-        (self.service().is_some(), self.container().map_or(&self.name, |found| &found.id).clone())
+    /// Unique in a release. A network may have the name of a service, and containers on two nodes may share a name.
+    pub fn key(&self) -> String {
+        match &self.earlier {
+            Earlier::Container { found, .. } => format!("container {}", found.id),
+            Earlier::Network(_) => format!("network {}", self.name),
+            Earlier::Service { .. } => format!("service {}", self.name),
+        }
     }
 
     pub fn service(&self) -> Option<&ServiceSpec> {

@@ -19,6 +19,7 @@ use crate::model::registry_auth::Logins;
 use crate::model::route::closed::ClosedRoute;
 use crate::model::route::ingress::IngressRoutes;
 use crate::model::stack::Stack;
+use crate::model::stack::packed::Part;
 use crate::model::stack::points::Points;
 use crate::model::stack::policy::Policy;
 use crate::model::stack::previews::Previews;
@@ -45,6 +46,7 @@ pub enum Kind {
     Previews,
     Problem,
     Release,
+    ReleasePart,
     Routes,
     SealingKey,
     Setting,
@@ -68,7 +70,7 @@ impl Stored for TargetOutline {
     const KIND: Kind = Kind::Target;
 }
 
-/// The same for what a release has replaced.
+/// The same for what a release of 0.5.0 has replaced.
 #[derive(Serialize, Deserialize)]
 pub(super) struct UndoOutline {
     name: String,
@@ -80,7 +82,7 @@ impl Stored for UndoOutline {
 }
 
 impl Kind {
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::AcmeAccount,
         Self::Applied,
         Self::Apply,
@@ -99,6 +101,7 @@ impl Kind {
         Self::Previews,
         Self::Problem,
         Self::Release,
+        Self::ReleasePart,
         Self::Routes,
         Self::SealingKey,
         Self::Setting,
@@ -136,6 +139,7 @@ impl Kind {
             Self::Previews => "previews.skep",
             Self::Problem => "problems.skep",
             Self::Release => "releases.skep",
+            Self::ReleasePart => "release-parts.skep",
             Self::Routes => "routes.skep",
             Self::SealingKey => "sealing-keys.skep",
             Self::Setting => "settings.skep",
@@ -194,6 +198,7 @@ impl Document {
             Some(Kind::Stack) => self.read::<Stack>().map(drop),
             Some(Kind::Target) => self.read::<TargetOutline>().map(drop),
             Some(Kind::Release) => self.read::<Release>().map(drop),
+            Some(Kind::ReleasePart) => self.read::<Part>().map(drop),
             Some(Kind::Undo) => self.read::<UndoOutline>().map(drop),
             Some(Kind::Token) => self.read::<TokenRecord>().map(drop),
             Some(Kind::WayIn) => self.read::<WayIn>().map(drop),

@@ -18,16 +18,20 @@ pub trait Stored: Serialize + DeserializeOwned {
     const VERSION: u32 = 1;
 
     fn content(&self) -> SecretData {
-        #[derive(Serialize)]
-        struct Versioned<'a, T> {
-            #[serde(skip_serializing_if = "Option::is_none")]
-            format: Option<u32>,
-            #[serde(flatten)]
-            value: &'a T,
-        }
-        let versioned = Versioned { format: (Self::VERSION > 1).then_some(Self::VERSION), value: self };
-        SecretData(serde_json::to_vec(&versioned).expect("a stored type is an object whose keys are text").into())
+        content_of(self, Self::VERSION)
     }
+}
+
+pub(crate) fn content_of(value: &impl Serialize, version: u32) -> SecretData {
+    #[derive(Serialize)]
+    struct Versioned<'a, T> {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        format: Option<u32>,
+        #[serde(flatten)]
+        value: &'a T,
+    }
+    let versioned = Versioned { format: (version > 1).then_some(version), value };
+    SecretData(serde_json::to_vec(&versioned).expect("a stored type is an object whose keys are text").into())
 }
 
 /// The text never quotes the content, which may be secret.

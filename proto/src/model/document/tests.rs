@@ -61,6 +61,7 @@ fn what_the_last_release_stored_is_read_whole_and_written_alike() {
                 Kind::Stack => again::<crate::model::stack::Stack>(&sample),
                 Kind::Target => again::<TargetOutline>(&sample),
                 Kind::Release => again::<crate::model::stack::release::Release>(&sample),
+                Kind::ReleasePart => again::<crate::model::stack::packed::Part>(&sample),
                 Kind::Undo => again::<super::kind::UndoOutline>(&sample),
                 Kind::Token => again::<TokenRecord>(&sample),
                 Kind::WayIn => again::<crate::model::way_in::WayIn>(&sample),

@@ -1,6 +1,7 @@
 //! An application: what outlives its services and its releases.
 
 pub mod files;
+pub mod packed;
 pub mod plan;
 pub mod points;
 pub mod policy;

@@ -1,4 +1,4 @@
-//! A release: one attempt to make a stack run a revision. Only the leader changes its state.
+//! A release: the specs that an apply has given a stack, and what became of them. Only the leader changes its state.
 //!
 //! | from | to | when |
 //! |---|---|---|
@@ -14,14 +14,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::packed::{Packed, Specs};
 use crate::model::Timestamp;
-use crate::model::document::{Kind, Stored};
+use crate::model::document::{self, Kind, Stored};
+use crate::model::secret::SecretData;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Release {
     /// The number of its revision. Applying the same files again restarts the release with the same number.
     pub number: u64,
-    /// It differs from `number` only in releases of 0.5.0, which counted each apply.
+    /// It differs from `number` only in releases of 0.5.0 that are not converted yet. That version counted each apply.
     pub revision: u64,
     pub author: Option<String>,
     pub source: String,
@@ -42,6 +44,15 @@ pub struct Release {
     pub pending: usize,
     pub written: Option<Written>,
     pub state: State,
+    /// It was converted from a revision of 0.4.0 or earlier, which no leader has judged. Only its specs count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unjudged: bool,
+    /// `None` after `stack rm`, and in the form of 0.5.0. This field and the next are stored, but no API returns them.
+    #[serde(default, skip_serializing)]
+    pub specs: Option<Specs>,
+    /// What an undo puts back, with its registry credentials. It is dropped with the verdict.
+    #[serde(default, skip_serializing)]
+    pub replaced: Option<Packed>,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -126,7 +137,7 @@ pub struct Undo {
     /// The containers of Compose that the release had stopped, if they return.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub restarted: BTreeSet<String>,
-    /// The same, if they do not.
+    /// The containers of Compose that the release had stopped, if they do not return.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub stopped: BTreeSet<String>,
     /// The addresses of the guarded routes of `removed` that no service gets back.
@@ -135,6 +146,9 @@ pub struct Undo {
     /// When the leader began to write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub began: Option<Timestamp>,
+    /// The keys of the replaced objects that it has dealt with, if it had to wait for others. It leaves them alone from then on.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub done: BTreeSet<String>,
     /// By service: the version of the spec that it replaces.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub versions: BTreeMap<String, u64>,
@@ -146,11 +160,29 @@ pub struct Undo {
 
 impl Stored for Release {
     const KIND: Kind = Kind::Release;
+
+    fn content(&self) -> SecretData {
+        #[derive(Serialize)]
+        struct Whole<'a> {
+            #[serde(flatten)]
+            shown: &'a Release,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            specs: &'a Option<Specs>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            replaced: &'a Option<Packed>,
+        }
+        document::content_of(&Whole { shown: self, specs: &self.specs, replaced: &self.replaced }, Self::VERSION)
+    }
 }
 
 impl Release {
     pub fn path(stack: &str, number: u64) -> String {
         Kind::Release.path(stack, &format!("{number:012}"))
+    }
+
+    /// Whether its state says what became of its specs. A manager of 0.5.0 may have ended a release before it wrote any.
+    pub fn has_begun(&self) -> bool {
+        self.written.is_some() || self.state.is_open()
     }
 }
 

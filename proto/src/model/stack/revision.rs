@@ -34,7 +34,7 @@ pub struct Revision {
     pub failed: bool,
     /// The state of its last release; not stored here. Revisions of 0.4.0 have none.
     pub state: Option<State>,
-    /// An attempt follows it. Not stored; only the last revision can have it.
+    /// An incomplete apply or an undo has changed the stack since. Not stored; only the last revision can have it.
     pub is_partly_replaced: bool,
     /// The desired stack, with secrets and configs by their names in the cluster.
     pub wanted: Wanted,

@@ -70,11 +70,12 @@ impl Invariant for Releases {
             }
             let (release, earlier): (Release, Option<Release>) =
                 (document.read()?, earlier.map(|one| one.read()).transpose()?);
-            ensure!(
-                earlier.as_ref().is_none_or(|one| one.state.is_open()),
-                "{earlier:?} has become {:?}",
-                release.state
-            );
+            // A release with a verdict is written again when it is converted.
+            if let Some(earlier) = earlier.as_ref().filter(|one| !one.state.is_open()) {
+                let verdict = |one: &Release| (one.state.word(), one.state.failure().map(ToString::to_string));
+                ensure!(verdict(&release) == verdict(earlier), "{earlier:?} has become {release:?}");
+                continue;
+            }
             trace::detail(format_args!("release {} is {:?}", release.number, release.state));
             let asked = lock(&world.ledger).releases.get(&release.number).cloned();
             self.check(&release, asked.as_ref(), [before, state]).with_context(|| format!("{release:?}"))?;

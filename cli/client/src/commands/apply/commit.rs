@@ -1,4 +1,5 @@
-//! Applies a commit of a followed repository. The leader runs it, confined to the checkout.
+//! Makes a release of a commit of a followed repository. This is the only part of a deployment that touches the
+//! repository's files, so it runs confined to the checkout, and ends when the manager has accepted or refused the commit.
 
 pub(super) mod build_inputs;
 mod images;
@@ -11,15 +12,16 @@ use http::StatusCode;
 use skep_docker_json::stack::WantedJson;
 use skep_manifest::Stack;
 use skep_proto::digest::Digest;
-use skep_proto::model::follow::{ApplyFlags, Cause, Phase};
+use skep_proto::model::follow::{Cause, Phase};
+use skep_proto::model::stack::plan::How;
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::PathKind;
 use skep_stack::follow::{Failure, Order, Report};
-use skep_stack::{Answer, Request, ResolveImage};
+use skep_stack::{Answer, Request};
 
 use self::images::Images;
 use super::inputs::ReadingError;
-use super::{ApplyOptions, FileFlags, InputFlags, cluster, files};
+use super::{FileFlags, InputFlags, Reading, cluster, files};
 use crate::client::{ApiError, Client};
 use crate::output::chain;
 
@@ -31,41 +33,22 @@ const MAX_PLACES: usize = 5;
 ///
 /// # Errors
 /// When there is no order.
-pub async fn apply_commit(client: &Client) -> anyhow::Result<()> {
+pub async fn propose_commit(client: &Client) -> anyhow::Result<()> {
     let order: Order = serde_json::from_reader(std::io::stdin().lock()).context("reading the order")?;
-    let options = options(&order.flags);
-    let deployed = match prepare(order, &options, client).await {
-        Ok(Some((request, stack))) => {
-            super::apply(client, request, Some(&stack), &options).await.map_err(|error| failure(&error, Cause::Release))
-        }
-        Ok(None) => Ok(()),
-        Err(error) => Err(failure(&error, Cause::Files { places: Vec::new() })),
-    };
-    if let Err(failure) = deployed {
-        write(&Err(failure));
+    if let Err(error) = propose(order, client).await {
+        write(&Err(failure(&error, Cause::Files { places: Vec::new() })));
     }
     Ok(())
 }
 
-fn options(flags: &ApplyFlags) -> ApplyOptions {
-    ApplyOptions {
-        no_prune: flags.no_prune,
-        force: flags.force,
-        accept_loss: flags.accept_loss.clone(),
-        // The leader ends a release that makes no progress.
-        timeout: flags.timeout.clone().unwrap_or_else(|| "0s".to_owned()),
-        on_answer: Some(record),
-        ..ApplyOptions::of_deploy(flags.prune, false, false, ResolveImage::Changed).quietly(true)
-    }
-}
-
-/// Plans first, so that nothing is built for a commit that is refused. `None` if the commit is held.
-async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyhow::Result<Option<(Request, Stack)>> {
+/// Plans first, so that nothing is built for a commit that is refused.
+async fn propose(order: Order, client: &Client) -> anyhow::Result<()> {
     let Order { stack: name, environment, commit, files, no_build, flags, is_requested, vault, held } = order;
     let mut inputs =
         InputFlags::of_repository((&name, &environment), files.into_iter().map(PathBuf::from).collect(), vault);
     (inputs.import, inputs.pull) = (flags.import, flags.pull);
-    let (mut stack, last) = super::read(&inputs, client, options.how(), Some(options)).await?;
+    let how = How::of_flags(flags.force, flags.prune, flags.no_prune);
+    let (mut stack, last) = super::read(&inputs, client, how, Reading::ForApply { is_quiet: true }).await?;
     report(Report::Warnings(stack.warnings.clone()));
     check_mounts(&mut stack)?;
     if !no_build {
@@ -75,7 +58,7 @@ async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyho
     let sent = FileFlags { send_files: flags.send_files, keep_data: flags.keep_data, keep_files: flags.keep_files };
     let source = format!("commit {} by {}: {}", commit.short_id(), commit.author, commit.subject);
     let given = Request {
-        how: options.how(),
+        how,
         offers: sent.offers(stack.checkout.as_ref())?,
         accepted_losses: flags.accept_loss.into_iter().collect(),
         ..Request::of(&stack, source, last.as_ref())
@@ -94,7 +77,7 @@ async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyho
     };
     if held == Some(result(&given, &planned, &images, &answer.pulled)) {
         report(Report::Phase(Phase::Held));
-        return Ok(None);
+        return Ok(());
     }
     if !answer.refusals.is_empty() {
         record(&answer)?;
@@ -103,7 +86,8 @@ async fn prepare(order: Order, options: &ApplyOptions, client: &Client) -> anyho
     report(Report::Phase(Phase::Building));
     images.build(&name, flags.rebuild, client).await?;
     report(Report::Result(result(&given, &planned, &images, &answer.pulled)));
-    Ok(Some((images.add_to(&given), stack)))
+    let answer = files::submit(client, &mut images.add_to(&given), true).await;
+    record(&answer.map_err(|error| failure(&error, Cause::Release))?)
 }
 
 /// See [`Deployment::result`](skep_proto::model::follow::Deployment::result). `planned` has listed the mounted files.
@@ -133,7 +117,7 @@ fn record(answer: &Answer) -> anyhow::Result<()> {
         let lines = answer.refusals.iter().map(|refusal| refusal.message.as_str()).chain(["nothing was changed"]);
         bail!(Failure::new(answer.cause.clone().unwrap_or(Cause::Refused), Vec::from_iter(lines).join("\n")));
     };
-    report(Report::Accepted { apply: accepted.apply, revision: accepted.revision });
+    report(Report::Accepted { apply: accepted.release, revision: accepted.revision });
     Ok(())
 }
 

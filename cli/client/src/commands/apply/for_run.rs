@@ -103,7 +103,7 @@ pub async fn prepare(client: &Client, key: &str, environment: &project::Environm
 
 async fn edits(client: &Client, inputs: &InputFlags, name: &str) -> anyhow::Result<Edits> {
     let how = skep_proto::model::stack::plan::How::default();
-    let (mut stack, last) = read(inputs, client, how, None).await.context(ADVICE)?;
+    let (mut stack, last) = read(inputs, client, how, super::Reading::ForPlan).await.context(ADVICE)?;
     // Those of `skep stack deploy` have another meaning.
     if last.as_ref().is_none_or(|last| !last.wanted.directives.life_cycles.contains_key(name)) {
         return Ok(Edits::default());
@@ -131,7 +131,7 @@ async fn edits(client: &Client, inputs: &InputFlags, name: &str) -> anyhow::Resu
 async fn apply_idle(client: &Client, inputs: InputFlags, (key, name): (&str, &str)) -> anyhow::Result<()> {
     let how = ApplyOptions::of_deploy(false, false, false, ResolveImage::default()).quietly(true);
     let command = ApplyCommand { no_build: false, ..ApplyCommand::of_deploy(inputs, how) };
-    let (mut files, last) = read(&command.inputs, client, command.how.how(), Some(&command.how)).await?;
+    let (mut files, last) = read(&command.inputs, client, command.how.how(), command.how.reading()).await?;
     let mut present = Vec::new();
     for spec in files.parts.services.iter_mut().map(|service| &mut service.spec) {
         let own = &spec.annotations.name;

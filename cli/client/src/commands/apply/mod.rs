@@ -104,9 +104,6 @@ pub struct ApplyOptions {
     output: Output,
     #[arg(skip)]
     resolve: ResolveImage,
-    /// Gets the manager's final answer, and may fail in place of its refusals.
-    #[arg(skip)]
-    on_answer: Option<fn(&Answer) -> anyhow::Result<()>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -132,7 +129,6 @@ impl ApplyOptions {
             timeout: "0s".to_owned(),
             output: Output::Text,
             resolve,
-            on_answer: None,
         }
     }
 
@@ -149,16 +145,19 @@ impl ApplyOptions {
 
     /// Waits until no other apply of the stack is in progress, so that its revision can be read.
     pub async fn until_idle(&self, client: &Client, stack: &str) -> anyhow::Result<()> {
-        cluster::until_idle(client, stack, self.quiet || self.output == Output::Json).await
+        cluster::until_idle(client, stack, self.is_quiet()).await
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.quiet || self.output == Output::Json
+    }
+
+    fn reading(&self) -> Reading {
+        Reading::ForApply { is_quiet: self.is_quiet() }
     }
 
     fn how(&self) -> How {
-        let prune = match (self.prune, self.no_prune) {
-            (true, _) => Prune::Labelled,
-            (_, true) => Prune::Nothing,
-            _ => Prune::Owned,
-        };
-        How { force: self.force, prune }
+        How::of_flags(self.force, self.prune, self.no_prune)
     }
 }
 
@@ -181,7 +180,7 @@ pub async fn run(command: ApplyCommand, client: &Client) -> anyhow::Result<()> {
     if command.dry_run {
         return show_plan(client, (inputs, &command.files), (flags.how(), &flags.accept_loss), flags.output).await;
     }
-    let (stack, last) = read(inputs, client, flags.how(), Some(flags)).await?;
+    let (stack, last) = read(inputs, client, flags.how(), flags.reading()).await?;
     build_and_apply(&command, client, (stack, inputs.names().join(", ")), last).await
 }
 
@@ -201,7 +200,7 @@ async fn show_plan(
     (how, accepted): (How, &[String]),
     output: Output,
 ) -> anyhow::Result<()> {
-    let (stack, last) = read(inputs, client, how, None).await?;
+    let (stack, last) = read(inputs, client, how, Reading::ForPlan).await?;
     let offers = sent.offers(stack.checkout.as_ref())?;
     let accepted_losses = accepted.iter().cloned().collect();
     let request = Request { how, offers, accepted_losses, ..Request::of(&stack, String::new(), last.as_ref()) };
@@ -225,13 +224,21 @@ async fn print_plan(client: &Client, request: Request, files: Option<&Stack>, ou
     refuse(files, &answer)
 }
 
-/// Reads the files, with the objects of the last revision for reference. Prints warnings to standard error. `applying` is
-/// `None` if only the plan is wanted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    ForPlan,
+    /// Waits for an apply in progress, and opens a preview.
+    ForApply {
+        is_quiet: bool,
+    },
+}
+
+/// Reads the files, with the objects of the last revision for reference. Prints warnings to standard error.
 async fn read(
     inputs: &InputFlags,
     client: &Client,
     how: How,
-    applying: Option<&ApplyOptions>,
+    reading: Reading,
 ) -> anyhow::Result<(Stack, Option<Revision>)> {
     let mut given = inputs.gather()?;
     let (mut last, mut notes) = (Ok(None), Vec::new());
@@ -239,11 +246,11 @@ async fn read(
         if inputs.environment.is_preview() {
             let is_own = given.production(&name).as_deref() == skep_proto::model::stack::previews::project_of(&name);
             ensure!(is_own, "a project with `-pr-` in its name cannot have previews: name it with --stack");
-            if applying.is_some() {
+            if reading != Reading::ForPlan {
                 notes = cluster::open_preview(client, &name).await?;
             }
         }
-        let found = tokio::try_join!(last_revision(client, &name, applying), cluster::values(client, &name));
+        let found = tokio::try_join!(last_revision(client, &name, reading), cluster::values(client, &name));
         last = match found {
             // Without the stored variables, the files would seem to have problems.
             Err(error) if is_forbidden(&error) => return Err(error),
@@ -281,13 +288,9 @@ async fn read(
     Ok((stack, last?))
 }
 
-async fn last_revision(
-    client: &Client,
-    stack: &str,
-    applying: Option<&ApplyOptions>,
-) -> anyhow::Result<Option<Revision>> {
-    if let Some(flags) = applying {
-        flags.until_idle(client, stack).await?;
+async fn last_revision(client: &Client, stack: &str, reading: Reading) -> anyhow::Result<Option<Revision>> {
+    if let Reading::ForApply { is_quiet } = reading {
+        cluster::until_idle(client, stack, is_quiet).await?;
     }
     cluster::last_revision(client, stack).await
 }
@@ -355,7 +358,6 @@ pub async fn apply(
         request.stop_at_doubts = false;
         answer = files::submit(client, &mut request, flags.quiet).await?;
     }
-    flags.on_answer.iter().try_for_each(|call| call(&answer))?;
     refuse(files, &answer)?;
     let mut interrupt = Interrupt::new()?;
     if !flags.quiet {

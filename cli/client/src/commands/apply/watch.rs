@@ -47,7 +47,7 @@ pub async fn run(command: &ApplyCommand, client: &Client) -> anyhow::Result<()> 
     let stopped = || "stopped watching; the services continue to run".to_owned();
     let mut sources = Sources { files, ..Sources::default() };
     loop {
-        let read = interrupt.or(read(&command.inputs, client, command.how.how(), Some(&command.how)), stopped).await;
+        let read = interrupt.or(read(&command.inputs, client, command.how.how(), command.how.reading()), stopped).await;
         if let Ok((stack, last)) = &read {
             // The apply reports what goes wrong here.
             let sent = files::watched(client, Request::of(stack, String::new(), last.as_ref())).await;

@@ -20,6 +20,18 @@ pub struct How {
     pub prune: Prune,
 }
 
+impl How {
+    /// By `--force`, `--prune` and `--no-prune`.
+    pub fn of_flags(force: bool, prune: bool, no_prune: bool) -> Self {
+        let prune = match (prune, no_prune) {
+            (true, _) => Prune::Labelled,
+            (_, true) => Prune::Nothing,
+            _ => Prune::Owned,
+        };
+        Self { force, prune }
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Prune {

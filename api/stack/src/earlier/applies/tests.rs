@@ -1,5 +1,4 @@
-use skep_backend::apply::{Apply, Change};
-use skep_proto::model::FileKind;
+use skep_backend::apply::Apply;
 use skep_proto::model::secret::SecretData;
 
 use super::*;
@@ -10,8 +9,11 @@ use crate::tests::{file, images, revisions};
 /// Stores an apply as a manager of 0.5.0 does, without its attempt.
 fn store(cluster: &mut Cluster, text: &str, stage: ApplyStage) {
     let Apply { release, revision, mut changes, .. } = cluster.decide(&cluster.request(text)).apply.unwrap();
-    let configs = revisions::pack(revision.unwrap()).into_iter();
-    changes.extend(configs.map(|(name, part)| Change::new(name, Object::File(FileKind::Config, part))));
+    changes.extend(crate::earlier::configs::store(
+        STACK,
+        release.release.revision,
+        &revisions::pack(revision.unwrap()),
+    ));
     let release = Release { number: release.release.number + 4, ..release.release };
     let record = ApplyRecord { stage, targets: changes.len(), ..ApplyRecord::default() };
     cluster.put(&Kind::Apply.path(STACK, &format!("{:012}", release.number)), record.content());
@@ -28,7 +30,7 @@ fn count(cluster: &Cluster, kind: Kind) -> usize {
 
 #[test]
 fn the_targets_of_earlier_releases_are_read_whole() {
-    let lines = include_str!("../../../../proto/testdata/documents/version-1.txt").lines();
+    let lines = include_str!("../../../../../proto/testdata/documents/version-1.txt").lines();
     let mut described = Vec::new();
     for (path, content) in lines.filter(|line| line.starts_with("targets.")).filter_map(|line| line.split_once(' ')) {
         let target: Target = Draft::new(None, path.into(), SecretData(content.into())).into_document().read().unwrap();
@@ -50,10 +52,13 @@ fn any_leader_continues_after_any_step_and_a_deposed_one_repeats_none() {
     cluster.settle();
     assert_eq!(images(&cluster), ["demo_b x:2", "demo_c x:2"]);
     assert_eq!(cluster.history().last().unwrap().status(), "applied");
+    let mut early = cluster.under_new_leader();
+    early.apply(&file(&["b"], "x:3", "two"));
+    assert_eq!(revisions(&early), [1, 2, 7], "before the conversion, the next number is free in both countings");
     cluster.pass(3600);
     assert_eq!([Kind::Apply, Kind::Target].map(|kind| count(&cluster, kind)), [0, 0]);
     cluster.apply(&file(&["b"], "x:3", "two"));
-    assert_eq!(revisions(&cluster), [1, 2, 7], "the next number is free in both countings");
+    assert_eq!(revisions(&cluster), [1, 2, 3]);
 }
 
 #[test]
@@ -102,8 +107,7 @@ fn an_undo_that_an_earlier_leader_has_begun_is_finished() {
 #[test]
 fn an_earlier_manager_finds_a_record_of_each_release() {
     let mut cluster = Cluster::new();
-    let manager = cluster.state().nodes().into_iter().find(|node| node.manager.is_some()).unwrap();
-    cluster.world.update_node(manager.id, |node| node.description.cluster_version = 16);
+    cluster.set_manager_version(16);
     let stages =
         |cluster: &Cluster| Vec::from_iter(Record::all(&*cluster.state(), STACK).iter().map(|one| one.apply.stage));
     let mut apply = cluster.prepare(&file(&["a"], "x:1", "one"));
