@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use skep_cluster::release::{ABANDONED_AFTER, ReadReplaced, StoredRelease};
 use skep_cluster::stacks::Action;
-use skep_cluster::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::stack::release::{Release, State, Written};
 
