@@ -5,13 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, ensure};
 use skep_backend::Swarm;
 use skep_backend::control::LocalState;
+use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::autoscale::Autoscale;
-use skep_proto::model::document::DOCUMENT_LABEL;
+use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
+use skep_proto::model::feature::Feature;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::standby::Lag;
 use skep_proto::model::transfer::TransferStage;
-use skep_proto::model::{Node, NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
+use skep_proto::model::{
+    Annotations, Node, NodeId, NodeRole, NodeState, Service, ServiceMode, Task, TaskId, TaskState,
+};
 
 use super::own_secrets;
 use crate::machine::Machine;
@@ -63,7 +67,24 @@ pub fn is_at_rest(world: &World) -> anyhow::Result<()> {
     }
     // The leader ends an apply whose manager was cut off, but only after a minute.
     no_release(state, |release| release.state.is_open() && release.pending > 0)?;
+    is_converted(state)?;
     check(world)
+}
+
+/// A minute after an upgrade, the leader moves the revisions of each stack without an open release into its releases.
+fn is_converted(state: &Observed) -> anyhow::Result<()> {
+    let is_open = |stack: &str| {
+        let prefix = Kind::Release.path(stack, "");
+        state
+            .documents()
+            .named_with_prefix(&prefix)
+            .any(|one| one.read::<Release>().is_ok_and(|own| own.state.is_open()))
+    };
+    for Annotations { name, labels } in state.configs().values().map(|config| &config.spec.annotations) {
+        let stack = labels.get(STACK_LABEL).filter(|_| labels.contains_key(REVISION_LABEL));
+        ensure!(!state.supports(Feature::WholeReleases) || stack.is_none_or(|own| is_open(own)), "{name} is a config");
+    }
+    Ok(())
 }
 
 fn no_release(state: &Observed, is_being_written: fn(&Release) -> bool) -> anyhow::Result<()> {

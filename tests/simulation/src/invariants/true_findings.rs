@@ -63,9 +63,17 @@ pub struct TrueFindings {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Trouble {
-    Outage { service: String },
-    LostVolume { volume: String },
-    MissingStandby { volume: String },
+    /// A new spec begins another outage: its first task may be on its way to replace one that kept crashing.
+    Outage {
+        service: String,
+        spec_version: u64,
+    },
+    LostVolume {
+        volume: String,
+    },
+    MissingStandby {
+        volume: String,
+    },
 }
 
 impl Invariant for TrueFindings {
@@ -78,7 +86,7 @@ impl Invariant for TrueFindings {
         if let Deed::Stopped(unit) = deed
             && let Some(service) = world.state.as_ref().and_then(|state| state.services().get(unit.spec.key.service))
         {
-            self.troubles.remove(&Trouble::Outage { service: service.spec.annotations.name.clone() });
+            self.troubles.remove(&Trouble::outage(service));
         }
         Ok(())
     }
@@ -126,9 +134,13 @@ impl TrueFindings {
 }
 
 impl Trouble {
+    fn outage(service: &Service) -> Self {
+        Self::Outage { service: service.spec.annotations.name.clone(), spec_version: service.spec_version }
+    }
+
     fn is_named_by(&self, finding: &Finding, world: &World) -> bool {
         match self {
-            Self::Outage { service } => {
+            Self::Outage { service, .. } => {
                 OUTAGE.contains(&finding.code) && finding.object == Object::Service(service.clone())
             }
             Self::LostVolume { volume } => reports_loss(finding, volume, world),
@@ -187,8 +199,7 @@ fn troubles(world: &World, state: &Observed) -> Vec<Trouble> {
     };
     let services = state.services().values().filter(is_missing);
     let is_lost = |node: NodeId| world.members().all(|(_, member)| member != node);
-    let mut all =
-        Vec::from_iter(services.map(|service| Trouble::Outage { service: service.spec.annotations.name.clone() }));
+    let mut all = Vec::from_iter(services.map(|service| Trouble::outage(service)));
     for record in state.volumes().values() {
         let wanted = record.protection().standbys;
         // An operator who removes a node gives up its unprotected volumes.
