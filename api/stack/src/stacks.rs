@@ -16,6 +16,7 @@ use skep_manifest::kube::known::StackContext;
 use skep_operations::{Backend, Surveys};
 use skep_proto::labels::FAILED_LABEL;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::image_transfer::ImageCopies;
 use skep_proto::model::stack::release::{Release, State};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::{self, Stack};
@@ -23,6 +24,7 @@ use skep_proto::model::{Dialect, NodeId};
 
 use crate::decide::{self, Decision};
 use crate::pins::OpenImages;
+use crate::protection::images;
 use crate::release::{self, ReleaseStatus, StoredRelease};
 use crate::storage::Resolver;
 use crate::transactions::Transactions;
@@ -126,6 +128,7 @@ impl Stacks {
         if let Some(question) = attached.question() {
             return Ok(question);
         }
+        warnings.extend(self.secure_builds(&request).await?);
         remarks.losses.append(&mut attached.losses);
         if let Some(control) = &self.control {
             resolver.find_backups(&request, &mut remarks, &**control).await;
@@ -229,14 +232,32 @@ impl Stacks {
     /// run a task with them, so it learns here that a stack uses them.
     async fn check_images(&self, request: &Request) -> Vec<skep_proto::model::stack::plan::Refusal> {
         let Some(backend) = &self.backend else { return Vec::new() };
-        // A limited token may name any image, but must not have those of others removed.
+        if !request.dry_run {
+            backend.engine.mark_stack_images(&request.wanted.name, self.own_images(&request.wanted)).await;
+        }
+        let state = self.documents.state();
+        if request.wanted.is_rollback { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
+    }
+
+    /// A limited token may name any image, but must not have those of others marked, which leads to their removal.
+    fn own_images(&self, wanted: &Wanted) -> Vec<String> {
         let state = self.documents.state();
         let is_own = |image: &String| self.limit.as_ref().is_none_or(|limit| limit.owns_image(image, &*state));
-        if !request.dry_run {
-            let images = kept_images::of_stack(&request.wanted).into_iter().filter(is_own).collect();
-            backend.engine.mark_stack_images(&request.wanted.name, images).await;
+        kept_images::of_stack(wanted).into_iter().filter(is_own).collect()
+    }
+
+    /// Copies the images that were built from a commit to a second node, and returns warnings. The next leader does not
+    /// build again for a release that has begun, so its images must outlive this one.
+    async fn secure_builds(&self, request: &Request) -> Result<Vec<String>, StackError> {
+        let (Some(backend), Some(_), false) = (&self.backend, &request.unattended, request.dry_run) else {
+            return Ok(Vec::new());
+        };
+        let (state, mut warnings) = (self.documents.state(), Vec::new());
+        for image in self.own_images(&request.wanted).iter().filter(|image| request.is_built(image)) {
+            let ImageCopies { error, .. } = images::secure(backend, &*state, image, &request.wanted.name).await?;
+            warnings.extend((!error.is_empty()).then(|| format!("the image {image} has no second copy yet: {error}")));
         }
-        if request.wanted.is_rollback { kept_images::missing(backend, request, &*state).await } else { Vec::new() }
+        Ok(warnings)
     }
 
     /// Pins the images of new and changed services. What a name stands for depends on the node that the user works on.

@@ -35,6 +35,11 @@ pub(crate) struct Shortfall {
 }
 
 impl Request {
+    /// Whether the image was built from a commit.
+    pub(crate) fn is_built(&self, image: &str) -> bool {
+        self.wanted.directives.builds.values().any(|built| image.ends_with(&built.digest))
+    }
+
     pub(crate) fn is_unbuilt(&self, image: &str) -> bool {
         self.unattended.iter().flat_map(|own| &own.unbuilt).any(|name| full_image(name) == full_image(image))
     }
@@ -69,7 +74,7 @@ impl Shortfall {
             let present = state.service_named(name);
             let running = Vec::from_iter(present.iter().flat_map(|service| service.spec.task.images()));
             for image in spec.task.images() {
-                let is_built = request.wanted.directives.builds.values().any(|built| image.ends_with(&built.digest));
+                let is_built = request.is_built(image);
                 let is_it =
                     |own: &&str| [full_image(own), full_image(without_digest(own))].contains(&full_image(image));
                 if sent_files::is_image(image) || request.is_unbuilt(image) || (!is_built && running.iter().any(is_it))

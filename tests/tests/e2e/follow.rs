@@ -147,7 +147,6 @@ fn commits_are_deployed_by_ssh_also_when_the_leader_dies_and_a_rollback_holds() 
     assert_eq!(shop.outcome(other, &second), "");
     shop.serves(other, "two sesame sent");
     lab.lab(&["start", leader]).unwrap();
-    // It may be the only node with the first image.
     crate::earlier_release::wait_until_whole(lab, other);
 
     // Without a cache, as under a new leader, a build would give another image.

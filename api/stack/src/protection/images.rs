@@ -188,6 +188,17 @@ pub async fn holders(
     Ok(join_all(questions).await.into_iter().flatten().collect())
 }
 
+/// Has two nodes keep an image now, without waiting for the keeper's next pass.
+pub async fn secure(
+    backend: &Backend,
+    state: &dyn ClusterState,
+    image: &str,
+    stack: &str,
+) -> Result<ImageCopies, StackError> {
+    let nodes = holders(backend, state, image).await?.into_iter().map(|(node, _)| node).collect();
+    Ok(replicate(backend, state, image, Some(stack.to_owned()), nodes).await)
+}
+
 async fn replicate(
     backend: &Backend,
     state: &dyn ClusterState,

@@ -19,7 +19,7 @@ mod empty_starts;
 mod garbage;
 mod guards;
 mod image_files;
-mod images;
+pub(crate) mod images;
 mod keeper;
 mod namespace;
 mod placement;
