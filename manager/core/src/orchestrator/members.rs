@@ -40,8 +40,10 @@ pub(super) fn surplus(input: &Input<'_>, members: Members, judged: &Judged<'_>, 
             && row.node.is_some()
             && must_move(input.state, row) != Some(MustMove::Lost)
     });
-    // As in Kubernetes, a member is removed only while all members with lower numbers are ready.
-    let may_leave = !is_stopping && judged.range(..highest).all(|(_, below)| is_ready(input, below));
+    // As in Kubernetes, a member is removed only while all members that stay are ready. The others do not count, because
+    // nothing replaces them if they fail.
+    let is_staying_ready = |number| judged.get(&number).is_some_and(|member| is_ready(input, member));
+    let may_leave = !is_stopping && (1..=wanted).all(is_staying_ready);
     let later = now.split_off(now.len().min(usize::from(may_leave)));
     (now, later)
 }

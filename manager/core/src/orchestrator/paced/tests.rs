@@ -271,3 +271,18 @@ fn the_surge_of_daemons_counts_nodes_with_two_pods() {
     agent.set_ready(0, false);
     assert_eq!([agent.release("b"), agent.release("c"), agent.release("D")], ["AAbb", "AAcc", "DDD"]);
 }
+
+#[test]
+fn a_stateful_set_shrinks_while_the_members_that_stay_are_ready() {
+    let shrink = |db: &mut Workload| db.change(|spec| spec.mode = ServiceMode::Replicated { replicas: 1 });
+    let mut db = Workload::stateful_set(None);
+    db.set_ready(1, false);
+    assert_eq!(shrink(&mut db), "A");
+
+    let mut db = Workload::stateful_set(None);
+    db.set_ready(0, false);
+    assert_eq!(shrink(&mut db), "AAA");
+    // Nothing replaces this member, since it is about to leave.
+    db.crash(1);
+    assert_eq!(db.set_ready(0, true), "A");
+}
