@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::ensure;
 use skep_proto::model::stack::storage::Storage;
-use skep_proto::model::{Service, TaskState};
+use skep_proto::model::{Service, Task, TaskState};
 
 use super::Invariant;
 use crate::machine::containers::volumes_of;
@@ -22,6 +22,8 @@ use crate::world::World;
 pub struct Consent {
     /// The volumes that the database is known to have written to.
     written: BTreeSet<String>,
+    /// The volumes that it has started on, also if it never became ready there. An undo may return to them.
+    used: BTreeSet<String>,
 }
 
 impl Invariant for Consent {
@@ -43,7 +45,7 @@ impl Invariant for Consent {
                 let is_accepted = |storage: Storage| lock(&world.ledger).accepted_losses.contains(&storage.name);
                 ensure!(
                     self.written.is_empty()
-                        || self.written.contains(&mount.source)
+                        || self.used.contains(&mount.source)
                         || Storage::of_mount(spec, mount).is_some_and(is_accepted),
                     "{} starts on {} in place of {:?}",
                     spec.annotations.name,
@@ -55,16 +57,19 @@ impl Invariant for Consent {
                 trace::reach(Situation::DatabaseReturned);
             }
         }
-        let running = state.tasks().filter(|task| {
-            task.service_name.starts_with(STACK)
-                && task.status.state == TaskState::Running
-                && task.desired == TaskState::Running
-        });
-        self.written.extend(running.flat_map(|task| volumes_of(&task.spec)).cloned());
+        let wanted = |task: &&Task| task.service_name.starts_with(STACK) && task.desired == TaskState::Running;
+        for task in state.tasks().filter(wanted) {
+            if matches!(task.status.state, TaskState::Starting | TaskState::Running) {
+                self.used.extend(volumes_of(&task.spec).cloned());
+            }
+            if task.status.state == TaskState::Running {
+                self.written.extend(volumes_of(&task.spec).cloned());
+            }
+        }
         Ok(())
     }
 
     fn on_new_history(&mut self) {
-        self.written.clear();
+        *self = Self::default();
     }
 }

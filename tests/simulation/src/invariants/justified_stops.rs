@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::kube::order::Order;
 use skep_proto::model::{Availability, NodeState, Service, ServiceMode, Task, TaskId, TaskState};
 
 use super::Invariant;
@@ -81,7 +82,8 @@ fn has_reason(task: &Task, state: &Observed, before: &Observed) -> bool {
     let is_surplus = |replicas| {
         let tasks = before.tasks_of_service(service.id);
         let slots: BTreeSet<u32> = tasks.iter().filter(|t| t.desired < TaskState::Remove).map(|t| t.slot).collect();
-        slots.len() as u64 > replicas
+        // Before the cluster knew members, a StatefulSet may have shrunk to other slots than its first ones.
+        slots.len() as u64 > replicas || (Order::of(&service.spec).members.is_some() && u64::from(task.slot) > replicas)
     };
     task.spec_version != service.spec_version
         // A canary that has lost the stable task beside it begins again.

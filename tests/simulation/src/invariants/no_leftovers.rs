@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use skep_io::thread::Workers;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Kind;
+use skep_proto::model::stack::points::Points;
 use skep_proto::model::{Document, NodeState};
 
 use super::own_secrets;
@@ -28,6 +29,8 @@ pub fn check(world: &World) -> anyhow::Result<()> {
             || path.starts_with(Kind::AcmeAccount.resource())
             // The generation of a deleted claim keeps the next one from finding its data.
             || path.starts_with(Kind::Claim.resource())
+            // The namespace still exists, and so do its backups.
+            || path == Points::path("default")
             || path.ends_with(".example.com")
     };
     let tables = [
