@@ -73,7 +73,18 @@ class UpgradePlayer(Player):
         while advice := outcome.advice():
             outcome = self.user.run(advice)
             self.transcript.append(str(outcome))
+        if kind_of(step) == "bad-release":
+            self._wait_for_updates()
         return outcome
+
+    def _wait_for_updates(self) -> None:
+        """0.5.0 still watches the updates of an undo after its verdict. A crash or a hang at that time brings the
+        failed version back, which would count as a recovery."""
+        services = f"docker service ls -q --filter label=com.docker.stack.namespace={self.slot.name}"
+        states = f"docker service inspect --format '{{{{json .UpdateStatus}}}}' $({services})"
+        deadline = time.monotonic() + PATIENCE
+        while '"updating"' in self.user.run(states).output and time.monotonic() < deadline:
+            time.sleep(POLL)
 
     def _settle(self, expected: View, patience: int) -> View:
         """The view once it has all that is expected and no longer changes, or else the last one."""
