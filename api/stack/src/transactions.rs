@@ -186,7 +186,9 @@ impl Transactions {
             let number = one.release.number;
             if self.is_first || number == release.number {
                 // The same files are released again.
-                release.specs = release.specs.or_else(|| one.release.specs.clone().filter(|_| !self.is_first));
+                if !self.is_first && release.specs.is_none() {
+                    release.specs.clone_from(&one.release.specs);
+                }
                 steps.extend(one.remove_parts(&release).into_iter().chain([Step::remove(&one.document)]));
             } else if one.release.state.is_open() || Some(number) == last {
                 let document = &one.document;

@@ -229,7 +229,10 @@ impl Looker {
     /// The document and its deployment, unless another deployment has replaced this one.
     async fn current(&self, stack: &str, own: Attempt) -> Result<Option<(Follow, Deployment)>, ControlError> {
         let follow = self.update(stack, |follow| follow).await?;
-        Ok(follow.current.clone().filter(|_| attempt(&follow) == own).map(|current| (follow, current)))
+        if attempt(&follow) != own {
+            return Ok(None);
+        }
+        Ok(follow.current.clone().map(|current| (follow, current)))
     }
 
     /// Runs the deployer, and records its reports. Returns its outcome.

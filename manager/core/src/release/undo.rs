@@ -193,7 +193,10 @@ fn restores(state: &View, one: &StoredRelease, replaced: &[Replaced], undo: &Und
                 is_missing.then(|| Step::CreateNetwork(spec.clone()))
             }
             Earlier::Service { spec, has_completed, .. } if undo.restored.contains(&old.name) => {
-                restore(state, one, (**spec).clone(), *has_completed).filter(|_| !has_relapsed(state, undo, &old.name))
+                match has_relapsed(state, undo, &old.name) {
+                    true => None,
+                    false => restore(state, one, (**spec).clone(), *has_completed),
+                }
             }
             Earlier::Service { .. } | Earlier::Container { .. } => continue,
         };
@@ -218,7 +221,10 @@ fn restore(state: &View, one: &StoredRelease, spec: ServiceSpec, has_completed: 
         let was_removed = !one.release.services.contains_key(&spec.annotations.name);
         return was_removed.then_some(Step::RestoreService { present: None, spec, has_completed });
     };
-    let spec = as_restored(state, spec, &present).filter(|_| is_untouched(one, &present))?;
+    if !is_untouched(one, &present) {
+        return None;
+    }
+    let spec = as_restored(state, spec, &present)?;
     let step = Step::RestoreService { present: Some((present.id, present.meta.version)), spec, has_completed };
     // The admission keeps parts of the present spec, such as the autoscaler's count. Only it knows what is left to change.
     let mut trial = state.trial();
