@@ -16,3 +16,12 @@ fn the_shim_needs_no_dynamic_linker() {
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(64), &b""[..]));
     assert!(output.stderr.starts_with(b"usage: skep-shim"));
 }
+
+#[test]
+fn output_to_a_full_disk_is_an_error_and_no_panic() {
+    let full = std::fs::File::create("/dev/full").unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_skep")).stdout(full).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(said, "skep: cannot write the output: No space left on device (os error 28)\n");
+    assert_eq!(output.status.code(), Some(1));
+}

@@ -1,6 +1,6 @@
 //! Exits quietly when the reader of the program's output is gone, as after `| head`.
 
-use std::io;
+use std::io::{self, Write};
 use std::panic::{self, AssertUnwindSafe};
 use std::process::ExitCode;
 
@@ -23,25 +23,27 @@ pub fn is_cause(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| cause.downcast_ref::<io::Error>().is_some_and(is_closed))
 }
 
-/// Whether a panic is that of `println!` or `eprintln!` for a closed output.
-fn is_print_panic(payload: &(dyn std::any::Any + Send)) -> bool {
-    let text = payload.downcast_ref::<String>().map(String::as_str).unwrap_or_default();
-    text.starts_with("failed printing to std") && text.contains("Broken pipe")
+/// Why `println!` or `eprintln!` has failed, if the panic is theirs.
+fn print_failure(payload: &(dyn std::any::Any + Send)) -> Option<&str> {
+    let text = payload.downcast_ref::<String>()?.strip_prefix("failed printing to std")?;
+    Some(text.split_once(": ")?.1)
 }
 
-/// Runs the program, and ends it without a message when its output is closed.
+/// Runs the program. It ends without a message when its output is closed, and with an error when its output cannot be
+/// written for another reason, such as a full disk.
 pub fn exit_quietly(run: impl FnOnce() -> ExitCode) -> ExitCode {
+    let is_closed = |why: &str| why.contains("Broken pipe");
     let default_hook = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
-        if !is_print_panic(info.payload()) {
-            default_hook(info);
-        }
+    panic::set_hook(Box::new(move |info| match print_failure(info.payload()) {
+        Some(why) if is_closed(why) => {}
+        Some(why) => _ = writeln!(io::stderr(), "skep: cannot write the output: {why}"),
+        None => default_hook(info),
     }));
-    match panic::catch_unwind(AssertUnwindSafe(run)) {
-        Ok(code) => code,
-        Err(payload) if is_print_panic(&*payload) => CODE.into(),
-        Err(payload) => panic::resume_unwind(payload),
-    }
+    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|payload| match print_failure(&*payload) {
+        Some(why) if is_closed(why) => CODE.into(),
+        Some(_) => ExitCode::FAILURE,
+        None => panic::resume_unwind(payload),
+    })
 }
 
 #[cfg(test)]
@@ -56,7 +58,8 @@ mod tests {
         let own = Err::<(), _>(mark(broken())).context("printing").unwrap_err();
         let of_daemon = Err::<(), _>(broken()).context("asking the daemon").unwrap_err();
         assert!(is_cause(&own) && !is_cause(&of_daemon));
-        assert!(is_print_panic(&"failed printing to stdout: Broken pipe (os error 32)".to_owned()));
-        assert!(!is_print_panic(&"index out of bounds".to_owned()));
+        let of_print = "failed printing to stdout: Broken pipe (os error 32)".to_owned();
+        assert_eq!(print_failure(&of_print), Some("Broken pipe (os error 32)"));
+        assert_eq!(print_failure(&"index out of bounds: the len is 0".to_owned()), None);
     }
 }
