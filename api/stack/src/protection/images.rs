@@ -46,11 +46,10 @@ impl ImageKeeper {
         let images = BTreeSet::from_iter(
             services.iter().flat_map(|service| service.spec.task.images()).filter(|image| image.contains('@')),
         );
-        let nodes = Vec::from_iter(state.nodes().iter().filter(|node| can_keep(node)).map(|node| node.id));
         let record = state
             .document(&skep_proto::model::document::Kind::Images.path("", LocalImages::NAME))
             .map(|document| document.meta.version.0);
-        (&images, nodes, record).hash(&mut hasher);
+        (&images, keepers(state), record).hash(&mut hasher);
         self.fingerprint.send_if_modified(|known| std::mem::replace(known, hasher.finish()) != *known);
         if self.task.is_none() && (!images.is_empty() || record.is_some()) {
             self.task =
@@ -59,12 +58,31 @@ impl ImageKeeper {
     }
 }
 
+/// The images that need no look before the interval has passed, unless one of their nodes is lost.
+#[derive(Default)]
+struct Settled {
+    images: BTreeSet<String>,
+    /// Those that none of `nodes` had. Such an image may be a registry's, or lie on a node that was away.
+    unfound: BTreeSet<String>,
+    nodes: Vec<NodeId>,
+}
+
+impl Settled {
+    /// Has the images that no node had looked for again, if other nodes are up now.
+    fn among(&mut self, nodes: Vec<NodeId>) {
+        if nodes != self.nodes {
+            let unfound = std::mem::take(&mut self.unfound);
+            self.images.retain(|image| !unfound.contains(image));
+            self.nodes = nodes;
+        }
+    }
+}
+
 async fn keep(backend: Backend, mut changes: watch::Receiver<u64>) {
-    // The images that need no look before the interval has passed, unless one of their nodes is lost.
-    let (mut settled, mut since) = (BTreeSet::new(), tokio::time::Instant::now());
+    let (mut settled, mut since) = (Settled::default(), tokio::time::Instant::now());
     loop {
         if since.elapsed() >= INTERVAL.1 {
-            (settled, since) = (BTreeSet::new(), tokio::time::Instant::now());
+            (settled, since) = (Settled::default(), tokio::time::Instant::now());
         }
         let is_complete = pass(&backend, &mut settled).await.unwrap_or_else(|error| {
             tracing::info!(%error, "the copies of images are not recorded");
@@ -75,12 +93,13 @@ async fn keep(backend: Backend, mut changes: watch::Receiver<u64>) {
 }
 
 /// Returns whether all images have the copies that the cluster has nodes for.
-async fn pass(backend: &Backend, settled: &mut BTreeSet<String>) -> Result<bool, StackError> {
+async fn pass(backend: &Backend, settled: &mut Settled) -> Result<bool, StackError> {
     let control = backend.control()?;
     let state = control.current_state().await?;
     let (view, known) = (Arc::clone(&state), state.local_images()?.images);
     let needed = skep_io::task::spawn_blocking(move || needed(&*view)).await.map_err(crate::stacks::internal)?;
-    let unneeded = forget_unneeded(&needed, &known, settled);
+    settled.among(keepers(&*state));
+    let unneeded = forget_unneeded(&needed, &known, &mut settled.images);
     let mut is_complete = true;
     for (image, stack) in needed {
         let is_safe = |copies: &ImageCopies| {
@@ -92,10 +111,13 @@ async fn pass(backend: &Backend, settled: &mut BTreeSet<String>) -> Result<bool,
                 .count()
                 >= COPIES
         };
-        if !settled.insert(image.clone()) && known.get(&image).is_none_or(is_safe) {
+        if !settled.images.insert(image.clone()) && known.get(&image).is_none_or(is_safe) {
             continue;
         }
         let holders = holders(backend, &*state, &image).await?;
+        if holders.is_empty() {
+            settled.unfound.insert(image.clone());
+        }
         if is_local(&image, &holders, &known) {
             let copies =
                 replicate(backend, &*state, &image, stack, holders.into_iter().map(|(node, _)| node).collect()).await;
@@ -244,6 +266,10 @@ async fn deliver(backend: &Backend, reference: &str, stack: Option<String>, node
         .map_err(|error| error.to_string())
 }
 
+fn keepers(state: &dyn ClusterState) -> Vec<NodeId> {
+    state.nodes().iter().filter(|node| can_keep(node)).map(|node| node.id).collect()
+}
+
 /// An earlier release would let containers run on sent files.
 fn can_keep(node: &Node) -> bool {
     node.state == NodeState::Ready && node.supports(Feature::Compose)
@@ -260,5 +286,16 @@ mod tests {
         let changes = forget_unneeded(&[("kept".to_owned(), None)], &known, &mut settled);
         assert_eq!(changes, BTreeMap::from([("removed".to_owned(), None)]));
         assert_eq!(Vec::from_iter(settled), ["kept"]);
+    }
+
+    #[test]
+    fn an_image_that_no_node_had_is_looked_for_again_when_a_node_returns() {
+        let (stayed, returned) = (NodeId(1), NodeId(2));
+        let images = BTreeSet::from(["found", "unfound"].map(str::to_owned));
+        let mut settled = Settled { images, unfound: ["unfound".to_owned()].into(), nodes: vec![stayed] };
+        settled.among(vec![stayed]);
+        assert_eq!(settled.images.len(), 2);
+        settled.among(vec![stayed, returned]);
+        assert_eq!(Vec::from_iter(settled.images), ["found"]);
     }
 }
