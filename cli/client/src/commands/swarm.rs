@@ -342,7 +342,9 @@ async fn print_unlock_key(client: &Client, quiet: bool) -> anyhow::Result<()> {
 
 async fn token_of(client: &Client, role: &str) -> anyhow::Result<String> {
     let tokens = client.get::<Swarm>("/swarm").await?.join_tokens.context("the daemon returned no join token")?;
-    Ok(if role == "manager" { tokens.manager } else { tokens.worker })
+    let token = if role == "manager" { tokens.manager } else { tokens.worker };
+    anyhow::ensure!(!token.is_empty(), "you may not read the join token; ask an admin of the cluster for it");
+    Ok(token)
 }
 
 async fn print_join_command(client: &Client, role: &str) -> anyhow::Result<()> {
