@@ -54,7 +54,7 @@ impl LocalResponse {
             Self::NoTask => (503, "destination_unavailable", "No task of the service accepts requests.\n"),
             Self::NoCertificate => (503, "proxy_configuration_error", "The host has no certificate yet.\n"),
             Self::NoAuthentication => (503, "destination_unavailable", "The authentication service does not answer.\n"),
-            Self::Incomplete => (503, "proxy_configuration_error", "The route is not complete.\n"),
+            Self::Incomplete => (503, "proxy_configuration_error", "The route's settings are incomplete or invalid.\n"),
             Self::Drained => (503, "destination_unavailable", "The node is drained.\n"),
             Self::Timeout => (504, "http_response_timeout", "The service has not answered in time.\n"),
         };
