@@ -125,10 +125,11 @@ fn summary(state: &State) -> BTreeMap<String, String> {
         let states = format!("{:?}/{desired:?}{pod} {:.200}", status.state, status.error());
         (id.to_string(), format!("task {service_name}.{slot} v{spec_version} on {node} {states}"))
     });
-    let volumes = state
-        .volumes()
-        .values()
-        .map(|one| (one.id.to_string(), format!("volume {} v{}", one.name(), one.meta.version.0)));
+    let volumes = state.volumes().values().map(|one| {
+        let empty = if one.may_be_empty { ", may be empty" } else { "" };
+        let run = one.backup_run.as_ref().map(|run| format!(", backup {}", run.sequence)).unwrap_or_default();
+        (one.id.to_string(), format!("volume {} v{} on {}{empty}{run}", one.name(), one.meta.version.0, one.owner_name))
+    });
     let documents = state
         .documents()
         .values()

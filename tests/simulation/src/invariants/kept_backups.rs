@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 
 use super::Invariant;
-use crate::machine::bucket::{sequences, take_expired};
+use crate::machine::bucket::{Expired, sequences, take_expired};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::trace;
@@ -38,7 +38,10 @@ impl Invariant for KeptBackups {
     }
 
     fn on_tick(&mut self, _: &World) -> anyhow::Result<()> {
-        for (name, removed) in take_expired() {
+        for Expired { volume: name, removed, by } in take_expired() {
+            // A quick run begins and ends between two looks at the state.
+            let current = self.lineages.get(&name).copied().unwrap_or_default();
+            self.scheduled.entry((name.clone(), by)).or_insert(current);
             let lineage_of = |sequence: u64| self.scheduled.get(&(name.clone(), sequence));
             ensure!(lineage_of(removed).is_some(), "the backup {removed} of {name} was made on request");
             let is_successor = |sequence: &u64| *sequence > removed && lineage_of(*sequence) == lineage_of(removed);

@@ -88,6 +88,7 @@ fn available(state: &Observed) -> impl Iterator<Item = &Node> {
         (node.state, node.spec.availability) == (NodeState::Ready, Availability::Active)
             && node.supports(Feature::Members)
             && !node.is_shutting_down()
+            && !node.is_full()
             && node.description.problems().is_empty()
     })
 }

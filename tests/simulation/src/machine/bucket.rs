@@ -19,10 +19,18 @@ use super::volumes::{Content, work};
 
 /// By repository, ascending. A process runs one seed.
 static BUCKET: Mutex<BTreeMap<String, Vec<Stored>>> = Mutex::new(BTreeMap::new());
-/// Volume and sequence of the backups that have expired since the last look.
-static EXPIRED: Mutex<Vec<(String, u64)>> = Mutex::new(Vec::new());
+/// The backups that have expired since the last look.
+static EXPIRED: Mutex<Vec<Expired>> = Mutex::new(Vec::new());
 
 pub struct Bucket;
+
+pub struct Expired {
+    pub volume: String,
+    /// The sequence of the backup.
+    pub removed: u64,
+    /// The sequence of the run that has removed it.
+    pub by: u64,
+}
 
 #[derive(Clone)]
 pub struct Stored {
@@ -75,7 +83,7 @@ pub fn save_volume(
     );
     for old in expired(&volume.keep, &volume.lineage, &backups(path)) {
         remove(path, &old.id);
-        lock(&EXPIRED).push((volume.name.clone(), old.sequence));
+        lock(&EXPIRED).push(Expired { volume: volume.name.clone(), removed: old.sequence, by: sequence });
     }
     SavedBackup::of(saved, target)
 }
@@ -91,7 +99,7 @@ pub fn content(origin: &Origin) -> Option<Content> {
     }
 }
 
-pub fn take_expired() -> Vec<(String, u64)> {
+pub fn take_expired() -> Vec<Expired> {
     std::mem::take(&mut lock(&EXPIRED))
 }
 
