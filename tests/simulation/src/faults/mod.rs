@@ -110,6 +110,8 @@ impl Faults {
         let one = Arc::clone(next.or(leased).or(world.leader().filter(|_| rng.random())).unwrap_or(any));
         let others: Vec<_> = all.iter().filter(|other| other.name != one.name).collect();
         let other = *others.choose(rng).expect("there are several machines");
+        // A reboot always hits a node with a lease, if there is one.
+        let one = all.iter().find(is_leased).filter(|_| fault == Fault::Reboot).cloned().unwrap_or(one);
         let duration =
             if leased.is_some() { LEASE_WAIT.mul_f64(rng.random_range(0.7..1.6)) } else { draw_duration(rng) };
         let duration = if fault == Fault::NoLeader { duration.max(LEADERLESS) } else { duration };
@@ -129,10 +131,7 @@ impl Faults {
                 // `swarm init` during the shutdown must be refused.
                 one.node().into_iter().for_each(|_| nodes::init(&one, false));
             }
-            Fault::Reboot => {
-                let has_standby = |machine: &&Arc<Machine>| !machine.containers.disk.leased().is_empty();
-                strike.world.machines.iter().find(has_standby).unwrap_or(&one).terminate(Departure::Shutdown);
-            }
+            Fault::Reboot => one.terminate(Departure::Shutdown),
             Fault::Pause => strike.set_pace(&one, Pace::Paused),
             Fault::Suspension => strike.set_pace(&one, Pace::Suspended),
             Fault::PowerLoss => strike.power_off(&one)?,

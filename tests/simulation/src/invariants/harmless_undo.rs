@@ -134,7 +134,9 @@ impl HarmlessUndo {
         if project::is_report(&failure.service) {
             let has_flaw = |image: &String| !Program::of_image(image).works();
             let has_other_cause = asked.iter().any(|(name, image)| !project::is_report(name) && has_flaw(image));
-            if world.is_calm(DELAY) && release.supersedes.is_empty() && !has_other_cause {
+            // What a user has removed is gone without an undo.
+            let is_removed = failure.cause == Cause::Removed;
+            if world.is_calm(DELAY) && release.supersedes.is_empty() && !has_other_cause && !is_removed {
                 let undone = asked.keys().filter(|name| is_own(name)).count() - staying.len();
                 ensure!(undone == 0, "{undone} services are undone for {}", failure.service);
                 trace::reach(Situation::OneOffFailedAlone);

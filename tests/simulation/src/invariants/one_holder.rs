@@ -8,6 +8,7 @@ use skep_backend::state::ClusterState;
 use skep_core::view::View;
 use skep_proto::model::TaskId;
 use skep_proto::model::feature::Feature;
+use skep_proto::model::kube::order::Order;
 
 use super::Invariant;
 use crate::machine::containers::{Deed, volumes_of};
@@ -20,7 +21,8 @@ use crate::world::World;
 
 #[derive(Default)]
 pub struct OneHolder {
-    /// Tasks of a time when a manager of an earlier release replaced any lost task.
+    /// Tasks of a time when a manager of an earlier release replaced any lost task, or when a node from before 0.3.0
+    /// made a StatefulSet an ordinary service.
     unprotected: BTreeSet<TaskId>,
 }
 
@@ -32,6 +34,11 @@ impl Invariant for OneHolder {
     fn on_state(&mut self, _: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
         if !state.supports(Feature::Members) {
             self.unprotected.extend(state.tasks().map(|task| task.id));
+        }
+        if state.nodes().values().any(|node| !node.supports(Feature::PodDetails)) {
+            let ordinary = state.services().values().filter(|service| Order::of(&service.spec).members.is_none());
+            self.unprotected
+                .extend(ordinary.flat_map(|service| state.tasks_of_service(service.id)).map(|task| task.id));
         }
         let view = View(state.shared());
         if state.services().values().any(|service| !view.held_members(service.id).is_empty()) {
