@@ -151,7 +151,7 @@ impl NodeBuilder {
         running: impl FnOnce(ContainerId),
         output: impl Fn(bool, Bytes),
     ) -> Result<(i32, StepContainer), BuildError> {
-        let id = ContainerId(rand::random());
+        let id = ContainerId::random(&mut rand::rng());
         let script = step.script.clone().map(|(target, text)| ContainerFile {
             target,
             uid: 0,

@@ -121,6 +121,17 @@ cluster_id!(
     VolumeId,
 );
 
+impl TaskId {
+    /// The id of a new task: the first from `random` on that gives the task's containers a working host name.
+    pub fn for_containers(random: u128) -> Self {
+        let mut id = Self(random);
+        while !ContainerId::of_task(id, 0).is_host_name() {
+            id.0 = id.0.wrapping_add(1);
+        }
+        id
+    }
+}
+
 /// Id of a container: 32 bytes, shown as 64 hexadecimal digits as in Docker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ContainerId(pub [u8; 32]);
@@ -136,7 +147,18 @@ impl ContainerId {
 
     /// Generates the id of a plain container.
     pub fn random(rng: &mut (impl Rng + ?Sized)) -> Self {
-        Self(rng.random())
+        loop {
+            let id = Self(rng.random());
+            if id.is_host_name() {
+                return id;
+            }
+        }
+    }
+
+    /// Whether [`Self::short`] works as a host name. One id in 281 begins with twelve decimal digits, which resolvers
+    /// take for an invalid address, so the container could not look up its own name.
+    fn is_host_name(&self) -> bool {
+        self.short().bytes().any(|digit| digit.is_ascii_alphabetic())
     }
 
     /// The first 12 digits, which Docker prints and uses as the default host name.
@@ -276,6 +298,17 @@ mod tests {
         assert!(container.to_string().starts_with(ContainerId::prefix_of_exec(&exec).unwrap()));
         assert!(exec.parse::<ContainerId>().is_ok(), "64 digits, as Docker's");
         assert_eq!(ContainerId::prefix_of_exec(&exec.to_uppercase()), None);
+    }
+
+    /// Docker avoids such ids too (moby issue 3869). About 18 of 5,000 random ids would be numbers.
+    #[test]
+    fn the_host_name_of_a_new_container_is_never_a_number() {
+        let is_number = |id: ContainerId| id.short().parse::<u64>().is_ok();
+        assert!((0..5000).any(|number| is_number(ContainerId::of_task(TaskId(number), 0))));
+        for number in 0..5000 {
+            assert!(!is_number(ContainerId::of_task(TaskId::for_containers(number), 0)));
+            assert!(!is_number(ContainerId::random(&mut rand::rng())));
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl Env<'_> {
     pub fn task_id(&mut self) -> TaskId {
         let mut bytes = [0; 16];
         self.rng.fill_bytes(&mut bytes);
-        TaskId(u128::from_le_bytes(bytes))
+        TaskId::for_containers(u128::from_le_bytes(bytes))
     }
 }
 
