@@ -22,6 +22,9 @@ start() { docker run -d --name "$@" >/dev/null; }
 # CONTAINER: asks it to stop, and prints its exit code.
 stop() { docker stop -t 60 "$1" >/dev/null && docker wait "$1"; }
 
+# Hides which address a container has on the default bridge, where the one before it may still have the first.
+any_address() { sed -E 's/\b(172|192)\.[0-9]+\.[0-9]+\.[2-9]\b/<address>/'; }
+
 # FILE FILE: the lines that have gone and come.
 changes() { diff --unchanged-line-format= --old-line-format='-%L' --new-line-format='+%L' "$@" || true; }
 
