@@ -37,6 +37,8 @@ return_files() {
   done
 }
 
+rust_version() { sed -n 's/^rust-version = "\(.*\)"/\1/p' "$top/Cargo.toml"; }
+
 # VERSION: whether the cargo on the PATH is that one or a later one.
 has_cargo() {
   local found
@@ -46,7 +48,7 @@ has_cargo() {
 # `sudo` drops the PATH on which rustup put cargo, and the one that remains may have the distribution's older cargo.
 find_cargo() {
   local home wanted
-  wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$top/Cargo.toml")
+  wanted=$(rust_version)
   home=$(home_of "${builder:-$EUID}")
   # Earlier releases compiled as root.
   return_files "$target" "$home"/.{cargo,rustup}

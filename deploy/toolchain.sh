@@ -15,12 +15,12 @@ machine_of() {
 
 # Rust's library for `triple`: the installed one, else rustup's, else conda-forge's with its own compiler.
 find_rust_target() {
-  local place=$cache/toolchains/rust version=1.94.0 linker
+  local place=$cache/toolchains/rust linker
   [ ! -d "$(rustc --print target-libdir --target "$triple")" ] || return 0
   if as_builder timeout 120 rustup target add "$triple" >/dev/null 2>&1 && [ -d "$(rustc --print target-libdir --target "$triple")" ]; then
     return 0
   fi
-  conda_packages "$place" "rust=$version" "rust-std-$triple=$version" || return 1
+  conda_packages "$place" "rust=$(rust_version)" "rust-std-$triple=$(rust_version)" || return 1
   linker=CARGO_TARGET_$(uname -m)_UNKNOWN_LINUX_GNU_LINKER
   export PATH=$place/bin:$PATH "${linker^^}=cc"
 }

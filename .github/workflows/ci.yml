@@ -11,7 +11,7 @@ permissions:
 
 env:
   # Pinned, because each release of Rust brings new warnings. stages.yml names the same one.
-  RUST: 1.95.0
+  RUST: 1.100.1
 
 jobs:
   lint:
@@ -30,14 +30,6 @@ jobs:
     if: startsWith(github.ref, 'refs/tags/v')
     uses: ./.github/workflows/stages.yml
     with: {name: release, run: deploy/test release}
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    steps:
-      - uses: actions/checkout@v4
-      - run: rustup default "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)"
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo check --locked --workspace --all-targets
 
   advisories:
     runs-on: ubuntu-24.04
@@ -82,7 +74,7 @@ jobs:
 
   release:
     if: startsWith(github.ref, 'refs/tags/v')
-    needs: [lint, unit, kernel, e2e, compatibility, oldest-rust, advisories, macos, packages]
+    needs: [lint, unit, kernel, e2e, compatibility, advisories, macos, packages]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

@@ -12,7 +12,7 @@ jobs:
     runs-on: ubuntu-24.04
     # deploy/test uses Debian's packages as clients and as the content of images.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # overlayfs cannot keep its layers on the container's own overlayfs. Shims outlive daemons, and need a reaper.
       options: --privileged --init --cgroupns=host --volume /var/tmp --volume /tmp --volume /lib/modules:/lib/modules:ro
     timeout-minutes: 300

@@ -85,8 +85,7 @@ pub fn run(flags: Flags, commit: &str) -> anyhow::Result<ExitCode> {
         rustix::process::geteuid().is_root(),
         "the daemon needs root: it creates namespaces, mounts and cgroups (rootless is not supported)"
     );
-    // Cannot fail: nothing before this uses TLS.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    skep_io::tls::install_provider();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     // Idle threads keep the memory that a burst needed, so end them soon.
     runtime.thread_keep_alive(Duration::from_secs(1));

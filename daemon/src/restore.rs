@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use anyhow::Context;
-use rand::SeedableRng;
 use skep_backup::{Job, Outcome, Progress, Repository, Storage};
 use skep_identity::Disk;
 use skep_identity::recovery::RecoveryPassword;
@@ -91,7 +90,7 @@ pub async fn run(state: &[u8], target: Target) -> anyhow::Result<String> {
     }
     std::fs::create_dir_all(root.join("state")).with_context(|| format!("creating {}", root.display()))?;
     let (cluster, at) = (backup.cluster(), now());
-    let credentials = ca::manager_credentials(cluster, None, at, &mut rand::rngs::StdRng::from_os_rng())?;
+    let credentials = ca::manager_credentials(cluster, None, at, &mut rand::make_rng::<rand::rngs::StdRng>())?;
     let identity = credentials.identity;
     let unlock = cluster.unlock.as_ref().and_then(|unlock| unlock.key.parse().ok());
     let locked =

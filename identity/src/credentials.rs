@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use rustls::RootCertStore;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::CertificateDer;
+use skep_io::tls::provider;
 use skep_proto::model::Timestamp;
 use skep_proto::model::node::NodeTrust;
 
@@ -151,11 +151,6 @@ impl std::fmt::Debug for Credentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credentials").field("identity", &self.identity).field("validity", &self.validity).finish()
     }
-}
-
-/// The crypto provider for all of skep.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 pub(crate) fn root_store(roots: &[CertificateDer<'_>]) -> Result<RootCertStore, CredentialsError> {

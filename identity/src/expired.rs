@@ -2,11 +2,12 @@
 //! certificate, so the node connects without one and signs its request with the old key.
 
 use rustls::SignatureScheme;
+use skep_io::tls::provider;
 use skep_proto::model::Timestamp;
 use x509_parser::prelude::FromDer;
 
 use crate::clock::unix_time;
-use crate::credentials::{Credentials, provider};
+use crate::credentials::Credentials;
 use crate::live::LiveIdentity;
 use crate::peer::{self, Identity};
 use crate::pem;

@@ -8,13 +8,14 @@ use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use rustls_pki_types::CertificateDer;
+use skep_io::tls::provider;
 use skep_proto::model::Clock;
 use skep_proto::model::NodeId;
 use skep_proto::model::Timestamp;
 use tokio::sync::watch;
 
 use crate::clock::TlsClock;
-use crate::credentials::{Credentials, provider};
+use crate::credentials::Credentials;
 use crate::peer::Identity;
 use crate::revoked::Revoked;
 use crate::verify::{ClientSide, Expect, Refused, ServerSide, Trust};

@@ -4,7 +4,7 @@ use std::fmt;
 
 use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
-use rand::{RngCore, TryRngCore, rngs::OsRng};
+use rand::{Rng, rand_core::UnwrapErr, rngs::SysRng};
 
 /// Associated data, so that no other ciphertext of the same key is accepted as a node's key.
 const CONTEXT: &[u8] = b"skep node key 1";
@@ -21,7 +21,7 @@ impl NodeSeal {
     /// Encrypts; returns nonce, ciphertext and tag.
     pub(crate) fn seal(&self, plain: &[u8]) -> Vec<u8> {
         let mut nonce = [0; 24];
-        OsRng.unwrap_err().fill_bytes(&mut nonce);
+        UnwrapErr(SysRng).fill_bytes(&mut nonce);
         let sealed = XChaCha20Poly1305::new(&self.0.into())
             .encrypt(&XNonce::from(nonce), Payload { msg: plain, aad: CONTEXT })
             .expect("a key is far below the cipher's limit");

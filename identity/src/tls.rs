@@ -7,9 +7,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, verify_tls13_signature_with_raw_key};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use skep_io::tls::provider;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
-
-use crate::credentials::provider;
 
 /// A verifier that accepts every certificate: the connection is encrypted, but nothing says with whom. The server must
 /// still sign the handshake with the key of its certificate.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use skep_io::tls::provider;
 
 use crate::LiveIdentity;
-use crate::credentials::provider;
 use crate::live::OwnCertificate;
 
 impl LiveIdentity {

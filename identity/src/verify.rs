@@ -15,9 +15,9 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use skep_io::tls::provider;
 use skep_proto::model::{NodeId, NodeRole};
 
-use crate::credentials::provider;
 use crate::live::Inner;
 use crate::peer::Identity;
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use skep_core::scheduler;
 use skep_manager::raft::machine::Machine;
 use skep_manager::store::{Change, Entry, Group, MAX_ENTRY_CHANGES, Outcome, Replica, ServiceRef, Store, TaskRow};

@@ -1,7 +1,6 @@
 //! The processor time that a manager takes for its first services, and for those that follow thousands of others.
 //!
 //! `SKEP=… SKEP_SHIM=… cargo bench -p skep-tests --bench growth`, as root.
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! A search through the archived logs of three nodes, beside `zstd -dc | grep` over the same files, and its memory.
 //!
 //! `SKEP=… SKEP_SHIM=… cargo bench -p skep-tests --bench logs [-- MEGABYTES]`, as root. The default is 1000 MB of text.
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

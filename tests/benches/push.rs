@@ -1,7 +1,6 @@
 //! The time from `git push` and its webhook until the new version answers, and the number of failed requests.
 //!
 //! `tests/scripts/bench-push` starts it. Three managers follow a repository by SSH.
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

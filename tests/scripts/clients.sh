@@ -125,14 +125,14 @@ find_nginx() {
 
 # A Python with the libraries of Docker, Testcontainers and Kubernetes as DOCKER_PY.
 find_python_clients() {
-  local place=$cache/python/clients packages=(docker==7.2.0 testcontainers==4.15.0 kubernetes==37.0.3)
+  local place=$cache/python/clients packages=(docker==7.2.0 testcontainers==4.16.0 kubernetes==37.0.3)
   pip_install "$place" "${packages[@]}" || fail "the tests need these of PyPI: ${packages[*]}"
   export DOCKER_PY=$place/bin/python
 }
 
 # npm and Node.js on the PATH.
 find_npm() {
-  conda_variable NPM nodejs=20.20.2 bin/npm
+  conda_variable NPM nodejs=26.10.0 bin/npm
   PATH=${NPM%/*}:$PATH
   # Node.js would trust only its own list of authorities, unlike the other programs that download.
   export npm_config_cache=$cache/npm NODE_EXTRA_CA_CERTS=${NODE_EXTRA_CA_CERTS:-/etc/ssl/certs/ca-certificates.crt}
@@ -140,11 +140,11 @@ find_npm() {
 
 # dockerode and Testcontainers for Node.js in the folder DOCKERODE.
 find_node_clients() {
-  local place=$cache/node-clients
+  local packages=(dockerode@5.0.1 testcontainers@12.2.4)
+  local place=$cache/node/${packages[0]}+${packages[1]}
   find_npm
-  # Version 12 of testcontainers needs Node.js 22.
   [ -d "$place/node_modules/testcontainers" ] ||
-    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$place" dockerode@5.0.1 testcontainers@11.9.0 ||
+    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$place" "${packages[@]}" ||
     fail 'the tests need dockerode and testcontainers of npm'
   export DOCKERODE=$place
 }
@@ -204,5 +204,5 @@ find_kubernetes_programs() {
   export OPENTOFU=$cache/conda/opentofu OPERATORS=$cache/debian/operators
   conda_packages "$OPENTOFU" opentofu=1.11.5 terraform-provider-kubernetes=3.1.0 &&
     unpack_beyond "$OPERATORS" /dev/null bash dash coreutils sed libc-bin python3 python3-psycopg2 postgresql &&
-    pip_install "$cache/python/operators" --target "$OPERATORS/usr/local" kopf==1.38.0 patroni==4.1.6
+    pip_install "$cache/python/operators" --target "$OPERATORS/usr/local" kopf==1.45.2 patroni==4.1.6
 }

@@ -116,7 +116,7 @@ fn serve_https(host: &str, root: &Path) -> anyhow::Result<String> {
     let own = rcgen::generate_simple_self_signed([host.to_owned()])?;
     std::fs::write(root.join("https.pem"), own.cert.pem())?;
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
-    let config = ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let config = ServerConfig::builder_with_provider(skep_io::tls::provider());
     let config = config.with_safe_default_protocol_versions()?.with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![own.cert.der().clone()], key.into())?);
     let (listener, root) = (TcpListener::bind((host, 0))?, root.to_owned());

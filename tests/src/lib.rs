@@ -40,6 +40,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
 use arguments::Arguments;
+use skep_test_support::programs::built;
 
 /// For a cluster to reach an expected state. Generous, because machines that run tests are shared.
 pub const TIMEOUT: Duration = Duration::from_secs(90);
@@ -57,10 +58,7 @@ pub struct Programs {
 impl Programs {
     /// The programs under test.
     pub fn current() -> Self {
-        let skep = std::env::var_os("SKEP").map(PathBuf::from).unwrap_or_else(|| {
-            let own = std::env::current_exe().expect("a test knows its own path");
-            own.ancestors().nth(2).expect("tests lie in target/PROFILE/deps").join("skep")
-        });
+        let skep = std::env::var_os("SKEP").map_or_else(|| built().join("skep"), PathBuf::from);
         Self { skep, shim: std::env::var_os("SKEP_SHIM").map(PathBuf::from) }
     }
 
@@ -423,9 +421,8 @@ impl Lab {
     /// Copies the daemons' logs to `target/failed-labs/TEST/LAB`, and returns that folder.
     fn keep_logs(&self) -> anyhow::Result<PathBuf> {
         let test = std::thread::current().name().unwrap_or("unnamed").replace("::", ".");
-        let target =
-            std::env::current_exe()?.ancestors().nth(3).context("tests are in target/PROFILE/deps")?.to_owned();
-        let folder = target.join("failed-labs").join(test).join(self.dir.file_name().context("a lab has a folder")?);
+        let folder =
+            built().with_file_name("failed-labs").join(test).join(self.dir.file_name().context("a lab has a folder")?);
         std::fs::create_dir_all(&folder)?;
         for node in self.nodes() {
             std::fs::copy(self.root(&node).join("daemon.log"), folder.join(format!("{node}.log")))?;

@@ -152,7 +152,7 @@ impl Drop for Registry {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(bytes))
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 /// Creates a layer with Debian's nginx, its libraries and the page `page`. `$NGINX` is the program, which `deploy/test`

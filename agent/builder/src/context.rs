@@ -153,7 +153,7 @@ impl ClientFiles for LocalFolder {
         &self,
         _selected: &Selection,
         _into: &Path,
-        _received: &(dyn for<'a> Fn(u64) + Send + Sync),
+        _received: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), BuildError> {
         Err(BuildError::new(BuildErrorKind::Internal, "a folder of this node is not copied"))
     }

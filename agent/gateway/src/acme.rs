@@ -186,8 +186,7 @@ impl Authority for Acme {
 }
 
 pub(crate) fn http_client() -> reqwest::ClientBuilder {
-    // It fails if the process has a provider already.
-    _ = rustls::crypto::ring::default_provider().install_default();
+    skep_io::tls::install_provider();
     reqwest::Client::builder().user_agent(concat!("skep/", env!("CARGO_PKG_VERSION")))
 }
 

@@ -1,6 +1,7 @@
 //! Records on disk: a format number, then the value in postcard. A record is written to a temporary file and renamed,
 //! so that a reader sees either the old or the new one.
 
+use std::convert::Infallible;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -13,6 +14,9 @@ use crate::error::NetworkError;
 
 /// Format of all records in this crate. A change that older code cannot read needs the next number.
 const FORMAT: u16 = 1;
+
+/// Bytes that postcard cannot decode.
+pub type Malformed = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
 
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
     write_with(path, value, &[]).map(drop)
@@ -43,8 +47,8 @@ fn replace<T: Serialize>(
     put_in_place: impl FnOnce(&Path) -> io::Result<()>,
 ) -> Result<usize, NetworkError> {
     let failed = |source| NetworkError::Record { step: "write", path: path.display().to_string(), source };
-    let bytes = FORMAT.to_le_bytes().to_vec();
-    let mut bytes = postcard::to_extend(value, bytes).map_err(|error| failed(io::Error::other(error)))?;
+    let mut bytes = FORMAT.to_le_bytes().to_vec();
+    postcard::to_extend(value, &mut bytes).map_err(|error| failed(io::Error::other(error)))?;
     bytes.extend(trailer);
     let temporary = path.with_extension("new");
     // No sync: after a power failure the kernel's part of the state is lost as well, and both are rebuilt.
@@ -86,7 +90,7 @@ where
 }
 
 /// Reads a record with a custom parser.
-pub fn read_as<T>(path: &Path, parse: impl FnOnce(&[u8]) -> postcard::Result<T>) -> Result<Option<T>, NetworkError> {
+pub fn read_as<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, Malformed>) -> Result<Option<T>, NetworkError> {
     let failed = |source| NetworkError::Record { step: "read", path: path.display().to_string(), source };
     let bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -104,7 +108,7 @@ pub fn read_as<T>(path: &Path, parse: impl FnOnce(&[u8]) -> postcard::Result<T>)
 }
 
 /// Takes the next part of a record; the default when an older daemon wrote no such part.
-pub fn next_part<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> postcard::Result<T> {
+pub fn next_part<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> Result<T, Malformed> {
     if rest.is_empty() {
         return Ok(T::default());
     }
@@ -113,7 +117,7 @@ pub fn next_part<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> postcard::R
     Ok(part)
 }
 
-fn parts<T, U, V>(bytes: &[u8]) -> postcard::Result<(T, U, V)>
+fn parts<T, U, V>(bytes: &[u8]) -> Result<(T, U, V), Malformed>
 where
     T: DeserializeOwned,
     U: DeserializeOwned + Default,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use skep_backend::build::{BuildError, BuildRequest, ClientFiles, Context, NoCache, PruneCache, Selection};
 use skep_backend::engine::Engine;
 
@@ -89,7 +89,7 @@ impl ClientFiles for Inputs {
         &self,
         _selected: &Selection,
         into: &Path,
-        _received: &(dyn for<'a> Fn(u64) + Send + Sync),
+        _received: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), BuildError> {
         fs::create_dir_all(into.join("dir/deep")).unwrap();
         for (path, state) in PATHS.iter().map(|path| into.join(path)).zip(self.files) {

@@ -38,7 +38,7 @@ impl ClientFiles for Client {
         &self,
         selected: &Selection,
         into: &Path,
-        received: &(dyn for<'a> Fn(u64) + Send + Sync),
+        received: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), BuildError> {
         self.transfers.fetch_add(1, Ordering::Relaxed);
         let is_wanted = |path: &&&str| {

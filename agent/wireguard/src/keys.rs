@@ -4,7 +4,7 @@
 use std::{fmt, str::FromStr};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use x25519_dalek::StaticSecret;
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
@@ -32,7 +32,7 @@ impl PrivateKey {
     /// If the operating system provides no random numbers, because a weak key would be worse.
     pub fn generate() -> PrivateKey {
         let mut bytes = Zeroizing::new([0; 32]);
-        rand::rngs::OsRng.try_fill_bytes(bytes.as_mut()).expect("the operating system gives random numbers");
+        rand::rngs::SysRng.try_fill_bytes(bytes.as_mut()).expect("the operating system gives random numbers");
         PrivateKey::from_bytes(*bytes)
     }
 
@@ -66,7 +66,7 @@ impl PresharedKey {
     /// See [`PrivateKey::generate`].
     pub fn generate() -> PresharedKey {
         let mut bytes = Zeroizing::new([0; 32]);
-        rand::rngs::OsRng.try_fill_bytes(bytes.as_mut()).expect("the operating system gives random numbers");
+        rand::rngs::SysRng.try_fill_bytes(bytes.as_mut()).expect("the operating system gives random numbers");
         PresharedKey(*bytes)
     }
 

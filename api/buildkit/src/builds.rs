@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures_util::stream::{self, Stream, StreamExt};
-use rand::Rng;
+use rand::RngExt;
 use rand::distr::Alphanumeric;
 use skep_backend::build::Built;
 use tokio::sync::watch;

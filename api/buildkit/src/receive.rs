@@ -69,7 +69,7 @@ impl ClientFiles for SessionFiles {
         &self,
         selected: &Selection,
         into: &Path,
-        received: &(dyn for<'a> Fn(u64) + Send + Sync),
+        received: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), BuildError> {
         let session = self.face.sessions.get(&self.session).await?;
         let sink = Directory::open(into, selected.is_fresh).map_err(|error| {

@@ -62,7 +62,7 @@ pub async fn receive<S: Sink>(
     folder: &str,
     selected: &Selection,
     sink: S,
-    received: &(dyn for<'a> Fn(u64) + Send + Sync),
+    received: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<S, BuildError> {
     let Selection { include, exclude, is_fresh: _ } = selected;
     // A client that gets no patterns lists everything: what is excluded is then left out here, before its content is sent.
@@ -81,7 +81,7 @@ async fn request<S: Sink>(
     include: &[String],
     exclude: &[String],
     sink: S,
-    received: &(dyn for<'a> Fn(u64) + Send + Sync),
+    received: &(dyn Fn(u64) + Send + Sync),
 ) -> Result<S, BuildError> {
     let (answers, stream) = mpsc::channel(ANSWERS);
     let mut request = Request::new(ReceiverStream::new(stream));

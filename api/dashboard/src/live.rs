@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use maud::{Markup, PreEscaped};
-use rand::Rng;
+use rand::RngExt;
 
 /// Pages that are kept for readers.
 const PAGES: usize = 200;

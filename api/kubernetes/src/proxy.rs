@@ -162,7 +162,7 @@ fn forwarded(call: &mut Call, pod: &str, port: u16) -> Result<(String, Request<B
 
 /// Accepts any certificate of which the server has the key.
 pub async fn encrypted(stream: BoxDuplex, name: ServerName<'static>) -> std::io::Result<TlsStream<BoxDuplex>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = skep_io::tls::provider();
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(std::io::Error::other)?;

@@ -4,11 +4,10 @@
 //! Compose's `!reset` and `!override`, and YAML's own, such as `!!str`. Limits on size, depth and number of values
 //! bound the cost of a file.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::rc::Rc;
 
-use granit_parser::{ErrorKind, Event, Options, Parser, ScalarStyle, Span};
+use granit_parser::{Event, Options, Parser, ScalarStyle, Span};
 
 use super::problem::{FileId, Problems, SourceLocation};
 
@@ -22,8 +21,6 @@ const MAX_TEXT_BYTES: usize = 2 * MOST_BYTES;
 const BYTES_PER_VALUE: usize = 64;
 /// Maximum nesting, also through aliases.
 const MAX_DEPTH: usize = 100;
-/// Maximum number of bytes that are parsed again to repair the indentation of quoted texts.
-const MAX_REPARSED_BYTES: usize = 64 << 20;
 
 /// A value with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,23 +159,10 @@ pub fn parse(file: FileId, text: &str, problems: &mut Problems) -> Vec<Rc<Node>>
         problems.add(SourceLocation { file, line: 0, column: 0 }, message);
         return Vec::new();
     }
-    let (mut text, mut reparsed) = (Cow::Borrowed(text), 0);
-    loop {
-        match documents(file, &text) {
-            Ok(documents) => return documents,
-            // The indentation of lines inside quotation marks has no meaning.
-            Err(Failure { location, kind: Some(ErrorKind::InvalidQuotedScalarIndent), .. })
-                if reparsed + text.len() <= MAX_REPARSED_BYTES =>
-            {
-                text = Cow::Owned(indented(&text, location.line));
-                reparsed += text.len();
-            }
-            Err(Failure { location, message, .. }) => {
-                problems.add(location, message);
-                return Vec::new();
-            }
-        }
-    }
+    documents(file, text).unwrap_or_else(|Failure { location, message }| {
+        problems.add(location, message);
+        Vec::new()
+    })
 }
 
 fn documents(file: FileId, text: &str) -> Result<Vec<Rc<Node>>, Failure> {
@@ -188,24 +172,13 @@ fn documents(file: FileId, text: &str) -> Result<Vec<Rc<Node>>, Failure> {
     Builder { file, parser, anchors: HashMap::new(), size: Size::default() }.documents()
 }
 
-/// Indents one line more than any mapping. Other parsers accept quoted texts that continue or end in the column of
-/// their key; this one does not.
-fn indented(text: &str, line: usize) -> String {
-    // A carriage return alone also ends a line (YAML 1.2, 5.4).
-    let ends = text.match_indices(['\n', '\r']).filter(|(at, _)| !text[*at..].starts_with("\r\n"));
-    let at = ends.take(line.saturating_sub(1)).last().map_or(0, |(at, _)| at + 1);
-    format!("{}{}{}", &text[..at], " ".repeat(MAX_DEPTH * 4), &text[at..])
-}
-
 struct Failure {
     location: SourceLocation,
     message: String,
-    /// The parser's error.
-    kind: Option<ErrorKind>,
 }
 
 fn failure(location: SourceLocation, message: impl Into<String>) -> Failure {
-    Failure { location, message: message.into(), kind: None }
+    Failure { location, message: message.into() }
 }
 
 struct Builder<'a> {
@@ -229,10 +202,9 @@ impl<'a> Builder<'a> {
                 Err(Failure {
                     location: SourceLocation { file: self.file, line: mark.line(), column: mark.col() + 1 },
                     message: advice(&error.info().to_string()),
-                    kind: Some(error.kind().clone()),
                 })
             }
-            None => Ok((Event::StreamEnd, SourceLocation::default())),
+            None => Ok((Event::stream_end(), SourceLocation::default())),
         }
     }
 
@@ -240,8 +212,8 @@ impl<'a> Builder<'a> {
         let mut documents = Vec::new();
         loop {
             match self.next()? {
-                (Event::StreamEnd, _) => return Ok(documents),
-                (Event::DocumentStart(..), _) => {
+                (Event::StreamEnd { .. }, _) => return Ok(documents),
+                (Event::DocumentStart { .. }, _) => {
                     self.anchors.clear();
                     let (event, at) = self.next()?;
                     documents.push(self.node(event, at, 0)?);
@@ -256,11 +228,11 @@ impl<'a> Builder<'a> {
             return Err(failure(at, format!("nested more than {MAX_DEPTH} levels deep")));
         }
         let (anchor, tag, value) = match event {
-            Event::Alias(id) => {
+            Event::Alias { anchor_id, .. } => {
                 // The parser refuses unknown aliases. A missing anchor therefore contains the alias itself.
                 let target = self
                     .anchors
-                    .get(&id)
+                    .get(&anchor_id)
                     .cloned()
                     .ok_or_else(|| failure(at, "the alias refers to a value that contains it"))?;
                 if depth + target.size.depth > MAX_DEPTH + 1 {
@@ -269,12 +241,12 @@ impl<'a> Builder<'a> {
                 self.count(target.size, at)?;
                 return Ok(target);
             }
-            Event::Scalar(text, style, anchor, tag) => {
-                let quoted = !matches!(style, ScalarStyle::Plain);
-                (anchor, tag, Value::Scalar { text: text.into_owned(), quoted })
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                let quoted = !matches!(style, ScalarStyle::Plain { .. });
+                (anchor_id, tag, Value::Scalar { text: value.into_owned(), quoted })
             }
-            Event::SequenceStart(_, anchor, tag) => (anchor, tag, self.sequence(depth)?),
-            Event::MappingStart(_, anchor, tag) => (anchor, tag, self.mapping(depth)?),
+            Event::SequenceStart { anchor_id, tag, .. } => (anchor_id, tag, self.sequence(depth)?),
+            Event::MappingStart { anchor_id, tag, .. } => (anchor_id, tag, self.mapping(depth)?),
             other => return Err(failure(at, format!("unexpected {other:?}"))),
         };
         let (tag, value) = match tag.as_deref().map(|tag| (tag.handle(), tag.suffix())) {
@@ -308,7 +280,7 @@ impl<'a> Builder<'a> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(Value::Sequence(items)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Value::Sequence(items)),
                 (event, at) => items.push(self.node(event, at, depth + 1)?),
             }
         }
@@ -320,7 +292,7 @@ impl<'a> Builder<'a> {
         let mut seen: HashMap<String, SourceLocation> = HashMap::new();
         loop {
             let (key, location) = match self.next()? {
-                (Event::MappingEnd, _) => break,
+                (Event::MappingEnd { .. }, _) => break,
                 (event, at) => (self.node(event, at, depth + 1)?, at),
             };
             let (event, at) = self.next()?;

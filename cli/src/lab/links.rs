@@ -9,7 +9,7 @@ use anyhow::Context;
 use futures_util::TryStreamExt;
 use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkMessage};
-use rtnetlink::{Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use rtnetlink::{AddressMessageBuilder, Handle, LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use tokio::runtime::Runtime;
 
 /// A connection to the kernel, for one namespace.
@@ -42,7 +42,7 @@ impl Links {
     pub fn add_veth(&self, name: &str, peer: &str, namespace: &Path) -> anyhow::Result<()> {
         let file = File::open(namespace).with_context(|| format!("opening the namespace {}", namespace.display()))?;
         let other = LinkUnspec::new_with_name(peer).setns_by_fd(file.as_raw_fd()).build();
-        let link = LinkVeth::new(name, peer).set_info_data(InfoData::Veth(InfoVeth::Peer(other)));
+        let link = LinkVeth::new(name, peer).set_info_data(InfoData::Veth(vec![InfoVeth::Peer(other)]));
         self.add(link.up().build()).with_context(|| format!("creating the link {name}"))
     }
 
@@ -74,15 +74,16 @@ impl Links {
 
     /// Adds an address that can be used at once: the lab's are unique, so nothing looks for duplicates.
     pub fn add_address(&self, name: &str, address: IpAddr, prefix: u8) -> anyhow::Result<()> {
-        let mut request = self.handle.address().add(self.index(name)?, address, prefix);
+        let message = AddressMessageBuilder::<IpAddr>::new().ifindex(self.index(name)?).address(address, prefix);
+        let mut request = self.handle.address().add(message.build());
         if address.is_ipv6() {
-            request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+            request.message_mut().header.flags |= AddressHeaderFlags::NoDad;
         }
         self.runtime.block_on(request.execute()).with_context(|| format!("adding {address}/{prefix} to {name}"))
     }
 
     pub fn add_default_route(&self, gateway: Ipv4Addr) -> anyhow::Result<()> {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static().gateway(gateway).build();
         self.runtime
             .block_on(self.handle.route().add(route).execute())
             .with_context(|| format!("adding the route by {gateway}"))
@@ -95,17 +96,17 @@ impl Links {
     /// A missing link is no error: the kernel deletes one itself, soon after the namespace of its peer.
     pub fn delete(&self, name: &str) -> anyhow::Result<()> {
         let deleted = self.index(name).and_then(|index| {
-            let deleted = self.runtime.block_on(self.handle.link().del(index).execute());
+            let deleted = self.runtime.block_on(self.handle.link().del_ifindex(index).execute());
             deleted.with_context(|| format!("deleting the link {name}"))
         });
         deleted.or_else(|error| match error.downcast_ref() {
-            Some(rtnetlink::Error::NetlinkError(answer)) if answer.raw_code() == -libc::ENODEV => Ok(()),
+            Some(rtnetlink::Error::NetlinkError(answer)) if answer.code == -libc::ENODEV => Ok(()),
             _ => Err(error),
         })
     }
 
     fn index(&self, name: &str) -> anyhow::Result<u32> {
-        let mut found = Box::pin(self.handle.link().get().match_name(name).execute());
+        let mut found = Box::pin(self.handle.link().dump().match_name(name).execute());
         let link = self.runtime.block_on(found.try_next()).with_context(|| format!("looking for the link {name}"))?;
         Ok(link.with_context(|| format!("there is no link {name}"))?.header.index)
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rustls::ServerConfig;
 use skep_agent::executor::files::Files;
@@ -353,7 +352,7 @@ fn start_agent(
         streams,
         description: describe.subscribe(),
         clock: Arc::clone(connector.live().clock()),
-        rng: StdRng::from_os_rng(),
+        rng: rand::make_rng::<StdRng>(),
         files,
         instance,
     };

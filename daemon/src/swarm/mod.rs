@@ -24,7 +24,6 @@ use arc_swap::ArcSwapOption;
 use async_trait::async_trait;
 use host::{Host, Ranges, Settings};
 use member::{Member, Start};
-use rand::SeedableRng;
 use rustix::fs::RenameFlags;
 use rustls::ServerConfig;
 use saved::SavedMembership;
@@ -262,7 +261,7 @@ impl NodeSwarm {
         self.remove_state().map_err(|error| internal("removing the files of an earlier cluster", error))?;
         let id = ClusterId::random(&mut rand::rng());
         let now = (self.clock)();
-        let made = ca::bootstrap(id, now, request.spec.cert_expiry, &mut rand::rngs::StdRng::from_os_rng())
+        let made = ca::bootstrap(id, now, request.spec.cert_expiry, &mut rand::make_rng::<rand::rngs::StdRng>())
             .map_err(|error| internal("creating the cluster's certificates", error))?;
         let node = made.credentials.identity.node;
         let ranges = self.host.free_ranges().map_err(|error| internal("looking for free address ranges", error))?;

@@ -92,7 +92,7 @@ impl SavedMembership {
         let configured = config.advertise.filter(|ip| *ip != self.advertise.ip() && is_current(ip));
         let Some(new) = configured else { return self };
         tracing::info!(old = %self.advertise.ip(), %new, "this node has a new address");
-        let listen = Some(config.listen.ip()).filter(|_| !self.listen.ip().is_unspecified());
+        let listen = (!self.listen.ip().is_unspecified()).then_some(config.listen.ip());
         let data_path = match config.data_path {
             Some(data_path) => data_path,
             None if self.data_path == self.advertise.ip() => new,

@@ -44,7 +44,7 @@ struct Length(usize);
 
 impl RecoveryPassword {
     /// `rng` must be fit for keys.
-    pub fn generate(rng: &mut dyn rand::RngCore) -> Self {
+    pub fn generate(rng: &mut dyn rand::Rng) -> Self {
         let mut random = [0; RANDOM];
         rng.fill_bytes(&mut random);
         Self::with_checksum(&random.map(character))

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use rustls::ClientConfig;
+use skep_io::tls::provider;
 
 use super::{FileError, identity, refused, roots};
-use crate::credentials::provider;
 use crate::tls::any_certificate;
 
 /// Files of a client.

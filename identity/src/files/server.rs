@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use rustls::ServerConfig;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use skep_io::tls::provider;
 
 use super::{FileError, identity, refused, roots};
-use crate::credentials::provider;
 
 /// Files of a server.
 #[derive(Debug, Clone, PartialEq, Eq)]

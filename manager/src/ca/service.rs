@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::{RngCore, TryRngCore, rngs::OsRng};
+use rand::{Rng, rand_core::UnwrapErr, rngs::SysRng};
 use skep_identity::{Identity, LiveIdentity};
 use skep_proto::model::{Availability, NodeId, NodeRole, Timestamp};
 use skep_rpc::ca::certificate_authority_server::{CertificateAuthority, CertificateAuthorityServer};
@@ -80,7 +80,7 @@ impl<S: CaStore> CaService<S> {
         role: NodeRole,
     ) -> Result<Response<CertificateResponse>, Status> {
         let mut serial = [0; 16];
-        OsRng.unwrap_err().fill_bytes(&mut serial);
+        UnwrapErr(SysRng).fill_bytes(&mut serial);
         let certificate = Signer::new(cluster.id, &cluster.root)
             .and_then(|signer| signer.issue(request, node, role, self.now(), cluster.cert_expiry, serial))
             .map_err(|error| signer_status(&error))?;

@@ -480,7 +480,7 @@ async fn raw_tls(w: &World, certificate: &str, key: &str) -> std::io::Result<()>
     for root in skep_identity::pem::certificates(&roots).unwrap() {
         store.add(root).unwrap();
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = skep_io::tls::provider();
     let mut config = rustls::ClientConfig::builder_with_details(provider, Arc::new(FixedTime))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

@@ -94,7 +94,7 @@ mod tests {
     fn is_accepted(certificate: &WebCertificate, roots: &str, name: &str) -> bool {
         let mut trusted = rustls::RootCertStore::empty();
         trusted.add(pem::certificates(roots).unwrap()[0].clone()).unwrap();
-        let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
+        let provider = skep_io::tls::provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(trusted.into(), provider).build().unwrap();
         let (name, now) =
             (ServerName::try_from(name).unwrap(), UnixTime::since_unix_epoch(Duration::from_millis(NOW.0)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use rand::Rng;
+use rand::RngExt;
 use skep_backend::authority::{Account, Authority, AuthorityError};
 use skep_core::gateway::renewal::{self, LOOKUP, Step};
 use skep_identity::pem;

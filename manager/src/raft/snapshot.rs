@@ -254,7 +254,7 @@ impl SnapshotWriter {
         fixed[..8].copy_from_slice(MAGIC);
         fixed[8..12].copy_from_slice(&FORMAT.to_le_bytes());
         fixed[12..28].copy_from_slice(&seal.cluster);
-        let plain = postcard::to_stdvec(meta).map_err(|e| bad(e.to_string()))?;
+        let plain = postcard::to_vec(meta).map_err(|e| bad(e.to_string()))?;
         let mut sealed = Vec::new();
         seal.sealer.seal(&fixed[..28], &plain, &mut sealed);
         let length = u32::try_from(sealed.len()).map_err(|e| bad(e.to_string()))?;

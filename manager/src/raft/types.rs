@@ -105,7 +105,7 @@ mod tests {
     /// field would make stored logs unreadable.
     #[test]
     fn a_membership_has_the_bytes_of_the_first_release() {
-        assert_eq!(postcard::to_stdvec(&membership()).unwrap(), MEMBERSHIP);
+        assert_eq!(postcard::to_vec(&membership()).unwrap(), MEMBERSHIP);
         assert_eq!(postcard::from_bytes::<Membership>(MEMBERSHIP).unwrap(), membership());
     }
 
@@ -117,7 +117,7 @@ mod tests {
         };
         // The last byte is the empty id that snapshots once had.
         let bytes = [b"\x01\x05\xe8\x07\x01\x04\x09", MEMBERSHIP, b"\x00"].concat();
-        assert_eq!(postcard::to_stdvec(&meta).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&meta).unwrap(), bytes);
         assert_eq!(postcard::from_bytes::<SnapshotMeta>(&bytes).unwrap(), meta);
     }
 }

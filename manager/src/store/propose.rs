@@ -37,9 +37,9 @@ impl EntryCodec for Codec {
     /// Each group is encoded once, by its proposer. An entry is its header followed by the groups, as postcard encodes
     /// a struct.
     fn encode(&self, at_ms: u64, groups: &[Bytes]) -> Bytes {
-        let out = vec![FORMAT];
-        let out = postcard::to_extend(&(at_ms, self.proposer, groups.len()), out);
-        let mut out = out.expect("writing to memory cannot fail and every type has a known length");
+        let mut out = vec![FORMAT];
+        postcard::to_extend(&(at_ms, self.proposer, groups.len()), &mut out)
+            .expect("writing to memory cannot fail and every type has a known length");
         groups.iter().for_each(|group| out.extend_from_slice(group));
         out.into()
     }
@@ -49,7 +49,7 @@ impl EntryCodec for Codec {
         if outcomes.len() != groups {
             return None;
         }
-        outcomes.iter().map(|outcome| postcard::to_stdvec(outcome).ok().map(Bytes::from)).collect()
+        outcomes.iter().map(|outcome| postcard::to_vec(outcome).ok().map(Bytes::from)).collect()
     }
 }
 
@@ -60,8 +60,7 @@ pub struct Proposals(pub Proposer);
 #[async_trait]
 impl Propose for Proposals {
     async fn propose(&self, group: Group) -> Result<Outcome, ProposeError> {
-        let bytes =
-            postcard::to_stdvec(&group).expect("writing to memory cannot fail and every type has a known length");
+        let bytes = postcard::to_vec(&group).expect("writing to memory cannot fail and every type has a known length");
         let group = raft::Group { bytes: bytes.into(), changes: group.changes.len() };
         match self.0.propose(group).await {
             Ok(applied) => postcard::from_bytes(&applied.outcome).map_err(|_| ProposeError::Timeout),
@@ -80,7 +79,7 @@ mod tests {
     #[test]
     fn an_entry_of_encoded_groups_is_the_entry_of_the_groups() {
         let groups = vec![Group { request: Some(7), changes: Vec::new() }, Group::default()];
-        let encoded: Vec<Bytes> = groups.iter().map(|g| postcard::to_stdvec(g).unwrap().into()).collect();
+        let encoded: Vec<Bytes> = groups.iter().map(|g| postcard::to_vec(g).unwrap().into()).collect();
         let proposer = NodeId(5);
         let entry = Entry { at_ms: 123_456, proposer, groups };
         assert_eq!(Codec { proposer }.encode(123_456, &encoded), entry.encode());

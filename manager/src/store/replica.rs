@@ -35,7 +35,7 @@ impl Machine for Replica {
         self.touched.index = index;
         let outcomes = self.state.apply(index, &entry, &mut self.touched);
         let reply =
-            postcard::to_stdvec(&outcomes).expect("writing to memory cannot fail and every type has a known length");
+            postcard::to_vec(&outcomes).expect("writing to memory cannot fail and every type has a known length");
         Ok(reply.into())
     }
 

@@ -29,7 +29,7 @@ impl Change {
     }
 
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).unwrap().into()
+        postcard::to_vec(self).unwrap().into()
     }
 }
 
@@ -39,7 +39,7 @@ pub struct Codec;
 impl EntryCodec for Codec {
     fn encode(&self, at_ms: u64, groups: &[Bytes]) -> Bytes {
         let groups: Vec<&[u8]> = groups.iter().map(|group| &group[..]).collect();
-        postcard::to_stdvec(&(at_ms, groups)).unwrap().into()
+        postcard::to_vec(&(at_ms, groups)).unwrap().into()
     }
 
     fn split(&self, reply: &Bytes, groups: usize) -> Option<Vec<Bytes>> {
@@ -118,6 +118,6 @@ struct Held(State);
 
 impl SnapshotSource for Held {
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&postcard::to_stdvec(&self.0).map_err(io::Error::other)?)
+        out.write_all(&postcard::to_vec(&self.0).map_err(io::Error::other)?)
     }
 }

@@ -142,7 +142,7 @@ pub trait ClientFiles: Send + Sync + 'static {
         &self,
         selected: &Selection,
         into: &Path,
-        received: &(dyn for<'a> Fn(u64) + Send + Sync),
+        received: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), BuildError>;
     /// The folder itself if it is on this node: its files are then read there, and [`Self::copy`] is not called. The
     /// client has left out what `.dockerignore` excludes, except that file and the Dockerfile.

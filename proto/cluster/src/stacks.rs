@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::document::Stored;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::{
@@ -162,7 +162,7 @@ impl Draft {
     }
 
     /// The same with the caller's source of ids.
-    pub fn with_id(self, rng: &mut dyn RngCore) -> Document {
+    pub fn with_id(self, rng: &mut dyn Rng) -> Document {
         let (id, meta) = self.replaces.unwrap_or_else(|| (DocumentId::random(rng), Meta::default()));
         Document { id, meta, path: self.path, content: self.content }
     }

@@ -6,3 +6,4 @@ pub mod file;
 pub mod http;
 pub mod task;
 pub mod thread;
+pub mod tls;

@@ -2,7 +2,6 @@
 //!
 //! `tests/scripts/bench` starts it as `headlines DIR [--quick | --density]`, in namespaces of its own: the kernel then ends what is left running.
 //! Both engines run at the same time and are asked in turn, so that a busy minute hits both alike.
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot be set up fails")]
 
 mod builds;
 mod density;

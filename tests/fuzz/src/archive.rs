@@ -15,7 +15,7 @@ pub fn check(input: &[u8]) {
 /// Otherwise almost every change of a header would be refused at once.
 fn with_checksums(input: &[u8]) -> Vec<u8> {
     let mut archive = input.to_vec();
-    for header in archive.chunks_exact_mut(BLOCK).filter(|block| block[257..262] == *b"ustar") {
+    for header in archive.as_chunks_mut::<BLOCK>().0.iter_mut().filter(|block| block[257..262] == *b"ustar") {
         header[CHECKSUM].fill(b' ');
         let sum: u32 = header.iter().copied().map(u32::from).sum();
         header[CHECKSUM].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());

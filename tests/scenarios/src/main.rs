@@ -11,6 +11,8 @@ mod script;
 mod shell;
 mod show;
 
+// For the features of its libraries: see Cargo.toml.
+use skep_features as _;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use skep_proto::model::{NodeRole, NodeState};
 use tokio::sync::oneshot::error::TryRecvError;
 use turmoil::Sim;

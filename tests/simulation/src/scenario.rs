@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use skep_proto::model::feature::CLUSTER_VERSION;
 
@@ -144,7 +144,7 @@ impl Scenario {
 fn draw_hardships(rng: &mut StdRng) -> Vec<Hardship> {
     let (deaths, others): (Vec<Hardship>, Vec<_>) = Hardship::value_variants().iter().partition(|one| one.is_death());
     let count = rng.random_range(1..=2);
-    let mut drawn = Vec::from_iter(others.choose_multiple(rng, count).copied());
+    let mut drawn = Vec::from_iter(others.sample(rng, count).copied());
     drawn.extend(deaths.choose(rng).filter(|_| rng.random_ratio(3, 4)));
     if rng.random_ratio(3, 5) { drawn } else { Vec::new() }
 }
@@ -162,5 +162,5 @@ fn draw_accidents(rng: &mut StdRng) -> Vec<Accident> {
 /// In one seed of three.
 fn draw_flaws(rng: &mut StdRng) -> Vec<Flaw> {
     let count = if rng.random_ratio(1, 3) { rng.random_range(1..=3) } else { 0 };
-    Flaw::value_variants().choose_multiple(rng, count).copied().collect()
+    Flaw::value_variants().sample(rng, count).copied().collect()
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use std::time::Duration;
 
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 
 /// The time of day at which every simulation begins: 2030-01-01.
 pub const EPOCH: Duration = Duration::from_secs(1_893_456_000);

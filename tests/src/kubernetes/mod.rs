@@ -50,7 +50,7 @@ impl Server {
         for root in CertificateDer::pem_slice_iter(roots) {
             trusted.add(root?)?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = skep_io::tls::provider();
         let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
         let tls = Arc::new(tls.with_root_certificates(trusted).with_no_client_auth());
         Ok(Self { address, tls, token: token.to_owned() })

@@ -113,7 +113,7 @@ impl LayerBuilder {
             config["config"]["StopSignal"] = image.stop.into();
         }
         let config = config.to_string();
-        let file = format!("{:x}.json", Sha256::digest(&config));
+        let file = format!("{}.json", hex::encode(Sha256::digest(&config)));
         std::fs::write(self.out.path().join(&file), config)?;
         let paths: Vec<String> = layers.iter().map(|layer| format!("{layer}.tar")).collect();
         Ok(json!({"Config": file, "RepoTags": names, "Layers": paths}))
@@ -267,7 +267,7 @@ impl LayerBuilder {
 
     /// Renames a layer to its digest.
     fn name(&mut self, key: &str, layer: &Path) -> anyhow::Result<String> {
-        let digest = format!("{:x}", Sha256::digest(std::fs::read(layer)?));
+        let digest = hex::encode(Sha256::digest(std::fs::read(layer)?));
         std::fs::rename(layer, self.out.path().join(format!("{digest}.tar")))?;
         self.layers.insert(key.to_owned(), digest.clone());
         Ok(digest)

@@ -4,6 +4,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+/// `target/PROFILE`, where cargo puts the programs that it has built beside this test.
+pub fn built() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let profile = test.ancestors().find(|folder| folder.join(".cargo-lock").exists());
+    profile.expect("a test lies below cargo's folder of its profile").to_owned()
+}
+
+/// The name server of containers, as the example of `skep-network` that runs nothing else.
+pub fn netd() -> PathBuf {
+    built().join("examples/netd")
+}
+
 /// The shim: `$SKEP_SHIM`, else one that is built beside these tests.
 pub fn shim() -> PathBuf {
     static SHIM: OnceLock<PathBuf> = OnceLock::new();
@@ -15,7 +27,7 @@ pub fn shim() -> PathBuf {
         let status =
             Command::new(cargo).args(["build", "--quiet", "-p", "skep", "-p", "skep-features"]).status().unwrap();
         assert!(status.success(), "the shim does not build");
-        std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("skep-shim")
+        built().join("skep-shim")
     })
     .clone()
 }

@@ -1,5 +1,4 @@
 //! What the nodes do about the managers' admission: the ports of their own programs, and closed paths.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::images::load_busybox;

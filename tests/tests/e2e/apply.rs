@@ -1,5 +1,4 @@
 //! `skep apply`: plan, drift, pruning, history, waiting, dependencies, and stacks of the stock client.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,4 @@
 //! A release continues whatever happens to its client or its leader, and stacks are shared with earlier releases.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;

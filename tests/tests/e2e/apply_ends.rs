@@ -1,5 +1,4 @@
 //! How `skep apply` ends, and what it shows until then: on a terminal, in a pipe, as JSON, stopped, timed out, rolled back.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::PathBuf;
 use std::process::Output;

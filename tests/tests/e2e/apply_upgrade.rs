@@ -1,5 +1,4 @@
 //! Releases get their verdicts while the managers are upgraded, whichever of them writes the apply and whichever leads.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::images::load_busybox;

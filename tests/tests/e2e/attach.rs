@@ -1,5 +1,4 @@
 //! Plain containers on networks of the cluster: on a manager and on a worker.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::{Lab, eventually, images};

@@ -1,5 +1,4 @@
 //! Images are built by the stock docker CLI, and by skep's.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};

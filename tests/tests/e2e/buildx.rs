@@ -1,5 +1,4 @@
 //! `docker buildx` itself, as a plugin of the stock docker CLI. `$BUILDX` names it; `find_clients` of `tests/scripts/clients.sh` sets it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -4,7 +4,6 @@
 //!
 //! `SKEP_CHURN_TASKS` is how many tasks there are to be (150), `SKEP_CHURN_MINUTES` for how long more come and go, `SKEP_CHURN_LATE` after how many
 //! seconds nobody may name one that ended (10: machines that run tests are shared). `tests/scripts/churn` runs the long form, with one second.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

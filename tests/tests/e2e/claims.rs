@@ -1,5 +1,4 @@
 //! Claims of stock kubectl: their backups and standbys, and what becomes of their data when they are deleted.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::dashboard::Visitor;

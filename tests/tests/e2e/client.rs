@@ -1,5 +1,4 @@
 //! skep's own client: Docker's verbs over the same socket as the docker CLI.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};

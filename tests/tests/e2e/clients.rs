@@ -1,6 +1,5 @@
 //! Unmodified third-party clients of the Docker API on one node: Traefik with both providers, testcontainers for Python
 //! and Node.js, and dockerode. `tests/scripts/clients.sh` installs them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,4 @@
 //! Docker Compose as a client. `$COMPOSE` is the program.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 use std::process::Command;

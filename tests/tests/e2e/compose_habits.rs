@@ -1,5 +1,4 @@
 //! What users of Compose do on the second day, on an applied stack whose containers are on another node.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

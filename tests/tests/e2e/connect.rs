@@ -1,5 +1,4 @@
 //! Connecting and disconnecting existing containers, on local bridges and on cluster networks.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::{Lab, eventually, images};

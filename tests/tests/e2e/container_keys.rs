@@ -1,6 +1,5 @@
 //! A Compose file that was written for one host, on nodes with separate file systems: ports on loopback, a fixed address,
 //! a shared network namespace, Docker's socket, container names, and services without a restart policy.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::images::load_busybox;

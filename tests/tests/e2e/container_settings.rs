@@ -1,5 +1,4 @@
 //! Settings of plain containers whose effect only a real node shows, as Docker has them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use serde_json::{Value, json};
 use skep_tests::{Lab, eventually, images};

@@ -1,5 +1,4 @@
 //! A service that writes to its volumes all the time, for the tests of moves, backups and standbys.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

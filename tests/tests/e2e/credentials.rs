@@ -1,5 +1,4 @@
 //! Stacks whose images come from registries that require a login.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

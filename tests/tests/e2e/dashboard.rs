@@ -1,6 +1,5 @@
 //! The dashboard as a browser and a viewer see it, on one node: login link, pages, an action, live updates, metrics, tokens,
 //! the read-only socket, and the same findings in the terminal.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -213,7 +212,7 @@ fn read_over_tls(lab: &Lab, roots: &str, name: &str) -> anyhow::Result<String> {
     for root in CertificateDer::pem_slice_iter(roots.as_bytes()) {
         trusted.add(root?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = skep_io::tls::provider();
     let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let config = config.with_root_certificates(trusted).with_no_client_auth();
     let client = rustls::ClientConnection::new(Arc::new(config), name.to_owned().try_into()?)?;

@@ -1,5 +1,4 @@
 //! The data of a service is never replaced by an empty or older copy, written by two tasks, or pruned.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::{Path, PathBuf};
 

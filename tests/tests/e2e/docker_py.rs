@@ -1,5 +1,4 @@
 //! docker-py as a client. `$DOCKER_PY` is a Python that has it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
 //! `skep doctor` on a healthy cluster, on a partitioned one, and on a standalone node.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 

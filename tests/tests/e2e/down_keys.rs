@@ -1,5 +1,4 @@
 //! Key rotation while one node's daemon is down: its containers' connections survive.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::fs;

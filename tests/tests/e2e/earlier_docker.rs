@@ -1,6 +1,5 @@
 //! Everyday commands with the distribution's docker CLI, which is years older than the one on PATH: 20.10 on Debian 12.
 //! `$DOCKER_EARLIER` names it; `find_distribution_cli` of `tests/scripts/clients.sh` sets it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::ffi::OsString;
 use std::fs;

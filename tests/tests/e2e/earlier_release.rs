@@ -1,7 +1,6 @@
 //! Nodes of two releases work together during an upgrade.
 //!
 //! `SKEP_RELEASE` lists directories, separated by colons, each with the `skep` and `skep-shim` of an earlier release.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,5 @@
 //! Task traffic between nodes as captured on the wire, and across key rotations and restarts of the process that holds
 //! the keys.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::fs;

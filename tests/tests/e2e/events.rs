@@ -1,5 +1,4 @@
 //! The events that clients receive.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
 //! `skep stack export -o kube`: exports a deployed stack as manifests that apply as a no-op.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 

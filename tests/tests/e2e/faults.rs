@@ -1,5 +1,4 @@
 //! Kills each component in turn and checks that the rest is unaffected.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,5 +1,4 @@
 //! `docker cp`, `diff`, `export` and `commit`, by the stock client and by skep's.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 use std::process::{Command, Stdio};

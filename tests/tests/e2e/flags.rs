@@ -1,5 +1,4 @@
 //! Every flag of `docker service create` and `update` is either stored and shown, or refused with an explanation.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::process::Command;

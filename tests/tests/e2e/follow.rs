@@ -1,5 +1,4 @@
 //! Stacks that the cluster deploys from a git server.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,6 +1,5 @@
 //! What viewers, operators and other users of a node must not see. A marker is planted wherever a secret can be, and every
 //! answer and file that they can read is searched for it. Also the end of streams with their token or session.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};

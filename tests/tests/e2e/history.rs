@@ -1,5 +1,4 @@
 //! Logs, failures and changes outlive their tasks.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

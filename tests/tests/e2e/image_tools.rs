@@ -1,6 +1,5 @@
 //! skopeo and buildah, which copy images from and to a Docker socket, and podman, which speaks another API. `$BUILDAH` and
 //! `$PODMAN` name the programs; `find_podman` of `tests/scripts/clients.sh` sets them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,4 @@
 //! Images leave a node: as archives, and to a registry.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{Read, Write};
 use std::net::TcpListener;

@@ -1,5 +1,4 @@
 //! The routing mesh as a network: removed, made again without encryption and with smaller packets, and put back.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::capture::{Capture, Frames};

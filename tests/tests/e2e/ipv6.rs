@@ -1,5 +1,4 @@
 //! Dual-stack networks: address allocation and display, traffic in both families, and nodes that communicate over IPv6.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};

@@ -1,5 +1,4 @@
 //! A cluster in which one node has no IPv6: how the API reports it, and where names and ports lead.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
 //! Services that run to completion.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use serde_json::Value;

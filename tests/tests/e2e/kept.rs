@@ -1,5 +1,4 @@
 //! Mistakes and changes must not lose the running service, requests in flight or volume data.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

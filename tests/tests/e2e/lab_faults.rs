@@ -1,5 +1,4 @@
 //! The lab's slow disks, delay, loss and NAT take effect, and `heal` ends them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs::File;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,5 +1,4 @@
 //! Networking of lab nodes: dual-stack addresses, the port of plain networks, and a separate data path.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 use std::process::Command;

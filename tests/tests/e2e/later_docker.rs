@@ -1,5 +1,4 @@
 //! Docker's CLI 29, which speaks API 1.52. `$DOCKER_LATER` names it; `find_clients` of `tests/scripts/clients.sh` sets it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use serde_json::Value;
 use skep_test_support::missing::optional;

@@ -1,5 +1,4 @@
 //! Applied Compose services live as on one host.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::images::load_busybox;

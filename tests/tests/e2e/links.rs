@@ -1,5 +1,4 @@
 //! `--link` with the stock client, on the default bridge and on a user-defined network.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::{Lab, eventually, images};

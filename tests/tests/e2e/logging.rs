@@ -1,5 +1,4 @@
 //! Log drivers: what arrives at receivers that fail, and what `docker logs` shows meanwhile.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader};
 use std::net::{TcpListener, TcpStream, UdpSocket};

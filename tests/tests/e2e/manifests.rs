@@ -1,7 +1,6 @@
 //! Deploys the real-world manifests in `tests/manifests` and checks that their services run, respond and can be
 //! removed. The images are stand-ins under the names that the files use: real Redis, MariaDB, nginx, WordPress and
 //! Adminer.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs::DirBuilder;
 use std::path::{Path, PathBuf};

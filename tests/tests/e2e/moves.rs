@@ -1,5 +1,4 @@
 //! Nodes whose host address changes at run time: open connections between their tasks survive.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::{Lab, eventually, images};

@@ -1,5 +1,4 @@
 //! All tasks of a service run the same image, whatever their nodes have under its tag.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
 //! Task placement, the reasons reported for unschedulable tasks, and rescheduling.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
 //! Container privileges, requested with the stock docker CLI and checked from inside.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use skep_tests::{Lab, eventually, images};

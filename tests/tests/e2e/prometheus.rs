@@ -1,6 +1,5 @@
 //! A stock Prometheus discovers the cluster by `dockerswarm_sd_configs` and containers by `docker_sd_configs`, and scrapes
 //! the cluster's metrics.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};

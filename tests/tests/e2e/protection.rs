@@ -1,5 +1,4 @@
 //! One command protects an application, and one brings it back on a cluster that has never seen it.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 

@@ -1,6 +1,5 @@
 //! The forms of `docker run -p` with the stock client: which ports open, how they are shown, and Docker's error
 //! messages.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::Lab;
 

@@ -1,5 +1,4 @@
 //! The API over TCP with client certificates, and the settings of a `daemon.json`.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::Read;
 use std::net::TcpStream;

@@ -1,5 +1,4 @@
 //! Limits of plain containers, `docker update` and `docker stats`, with the stock client and with skep's.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use anyhow::ensure;
 use serde_json::Value;

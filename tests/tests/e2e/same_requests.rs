@@ -1,5 +1,4 @@
 //! `skep` and Docker's CLI make the same objects from the same flags.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use serde_json::Value;
 use skep_tests::Lab;

@@ -1,5 +1,4 @@
 //! Scheduled jobs.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

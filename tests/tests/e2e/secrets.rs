@@ -1,5 +1,4 @@
 //! Secrets, configs, templates, and a stack that uses them, driven by the stock docker CLI.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! Relative paths of a Compose file, applied by a client that shares no files with the nodes.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,4 @@
 //! Sharing between plain containers, and custom profiles and names, with the stock client.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::{Lab, images};
 

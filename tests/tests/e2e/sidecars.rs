@@ -1,5 +1,4 @@
 //! Containers of a task that end and are started again in place, and jobs whose sidecars end with them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::PathBuf;
 

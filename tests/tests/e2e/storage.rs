@@ -1,5 +1,4 @@
 //! A Compose file for one host on three nodes that share no files, neither with each other nor with the client.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::fs;
 

@@ -1,5 +1,4 @@
 //! A new release opens what earlier ones stored: the clusters in `tests/releases/`.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};

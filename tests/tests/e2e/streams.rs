@@ -1,5 +1,4 @@
 //! Every command that streams delivers all bytes to a late and slow reader, and fails when its connection is cut.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::TcpStream;

@@ -1,5 +1,4 @@
 //! The Docker API with tokens: a role's, and one that is limited to a stack.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};

@@ -1,5 +1,4 @@
 //! Snapshots and backups of volumes that are being written, and restores from them.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -1,5 +1,4 @@
 //! Standbys take over from a node that is lost, and no two nodes ever acknowledge writes at once.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,4 @@
 //! Volumes of a node with the stock client: the options of the local driver and of mounts, labels and filters.
-#![expect(clippy::unwrap_used, reason = "a test that cannot be set up fails")]
 
 use skep_tests::{Lab, images};
 

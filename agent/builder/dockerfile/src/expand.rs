@@ -92,7 +92,7 @@ impl Expander {
     /// # Errors
     /// When the budget does not have them.
     pub fn spend(&self, bytes: usize) -> Result<(), ExpandError> {
-        let spent = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes));
+        let spent = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(bytes));
         spent.map(drop).map_err(|_| ExpandError::OverBudget)
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use rand::Rng;
+use rand::RngExt;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{ContainerStatus, ExecConfig, ExecState};
 use skep_shim::protocol::{Answer, Exec, Op};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use skep_proto::model::engine::{ContainerStatus, ExecConfig};
 use skep_proto::model::{ContainerId, HealthStatus, ProbeResult};
 use skep_shim::protocol::{Answer, Exec, Op};

@@ -51,7 +51,7 @@ fn row_of(pid: u32, status: &str, stat: &str, command: &[u8], uptime: u64) -> Op
         device => format!("pts/{}", device & 0xff),
     };
     let started = jiff::Timestamp::now() - std::time::Duration::from_secs(age);
-    let started = started.to_zoned(jiff::tz::TimeZone::system()).strftime("%H:%M").to_string();
+    let started = started.to_zoned_datetime(jiff::tz::TimeZone::system()).strftime("%H:%M").to_string();
     let words = command.split(|b| *b == 0).filter(|w| !w.is_empty()).map(String::from_utf8_lossy);
     let words = words.collect::<Vec<_>>().join(" ");
     Some(vec![

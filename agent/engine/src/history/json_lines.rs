@@ -13,9 +13,9 @@ pub fn append(path: &Path, value: &impl Serialize) -> io::Result<u64> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     let mut file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path)?;
     let size = file.metadata()?.len();
-    let mut last = [b'\n'];
+    let mut last = *b"\n";
     file.read_at(&mut last, size.saturating_sub(1))?;
-    let mut line = if last == [b'\n'] { Vec::new() } else { vec![b'\n'] };
+    let mut line = if last == *b"\n" { Vec::new() } else { vec![b'\n'] };
     serde_json::to_writer(&mut line, value)?;
     line.push(b'\n');
     file.write_all(&line).map(|()| size)

@@ -13,7 +13,7 @@ use reqwest::redirect::Policy;
 use skep_archive::Upload;
 
 use super::error::ImageError;
-use super::registry::{install_tls_provider, root_cause};
+use super::registry::root_cause;
 
 /// As many as Go's HTTP client, and so dockerd, follows.
 const MAX_REDIRECTS: usize = 10;
@@ -172,7 +172,7 @@ fn builder(is_public: bool) -> reqwest::ClientBuilder {
             _ => attempt.follow(),
         },
     });
-    install_tls_provider();
+    skep_io::tls::install_provider();
     let builder = reqwest::Client::builder();
     // A proxy would resolve the names itself.
     let builder = if is_public { builder.no_proxy().dns_resolver(Arc::new(PublicNames)) } else { builder };

@@ -112,7 +112,7 @@ impl Formatter {
         let priority = self.facility * 8 + entry.severity();
         let Self { host, tag, pid, .. } = self;
         let at = Timestamp::from_nanosecond(i128::from(entry.at_nanos)).unwrap_or_default();
-        let at = at.to_zoned(self.zone.clone());
+        let at = at.to_zoned_datetime(self.zone.clone());
         let offset = if at.offset().is_zero() { "Z".to_owned() } else { at.strftime("%:z").to_string() };
         let header = match self.format {
             Format::Local => format!("<{priority}>{} {tag}[{pid}]: ", at.strftime("%b %e %H:%M:%S")),

@@ -33,7 +33,7 @@ pub async fn connect(stream: TcpStream, host: &str, files: TlsFiles) -> io::Resu
 }
 
 fn config(files: &TlsFiles) -> io::Result<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = skep_io::tls::provider();
     let verifier: Arc<dyn ServerCertVerifier> = if files.skip_verify {
         skep_identity::tls::any_certificate()
     } else {

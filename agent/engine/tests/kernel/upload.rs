@@ -6,8 +6,7 @@ use skep_engine::images::Digest;
 
 /// `name` is `REPOSITORY:TAG`, `login` a user and a password.
 pub async fn upload(address: &str, name: &str, blobs: &[&[u8]], manifest: &[u8], login: Option<(&str, &str)>) {
-    // reqwest panics without a TLS provider.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    skep_io::tls::install_provider();
     let client = Client::builder().no_proxy().build().expect("a client");
     let send = async |request: RequestBuilder| {
         let request = login.into_iter().fold(request, |request, (user, word)| request.basic_auth(user, Some(word)));

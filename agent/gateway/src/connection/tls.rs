@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::sync::{Arc, LazyLock};
 
+use rustls::crypto::ring::Ticketer;
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::crypto::ring::{Ticketer, default_provider};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -29,7 +29,7 @@ struct Certificates(Arc<Gateway>);
 
 pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
     let builder =
-        ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions()?;
+        ServerConfig::builder_with_provider(skep_io::tls::provider()).with_safe_default_protocol_versions()?;
     let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::new(Certificates(Arc::clone(gateway))));
     // Scanners ask for an order of the server's, although all suites are strong.
     config.ignore_client_order = true;
@@ -42,7 +42,7 @@ pub fn acceptor(gateway: &Arc<Gateway>) -> Result<TlsAcceptor, Error> {
 pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(address: IpAddr, stream: S) -> std::io::Result<TlsStream<S>> {
     static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
         let builder =
-            ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
+            ClientConfig::builder_with_provider(skep_io::tls::provider()).with_safe_default_protocol_versions();
         let builder = builder.expect("ring has suites for both versions").dangerous();
         Arc::new(builder.with_custom_certificate_verifier(any_certificate()).with_no_client_auth()).into()
     });

@@ -23,7 +23,7 @@ const FUDGE: u16 = 300;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub async fn change(server: &str, record: &Record<'_>, change: Change) -> Result<(), DnsError> {
-    let records = RecordSet::from(WireRecord::from_rdata(name(&record.name)?, TTL, text(record.value.to_owned())));
+    let records = RecordSet::from(WireRecord::from_rdata(name(&record.name)?, TTL, text(record.value)?));
     let message = match change {
         Change::Add => update_message::append(records, name(record.zone)?, false, false),
         Change::Remove => update_message::delete_by_rdata(records, name(record.zone)?, false),
@@ -86,13 +86,13 @@ fn replacement(zone: &Zone<'_>, host: &str, update: &Update, present: &BTreeSet<
         push(DNSClass::ANY, 0, RData::Update0(kind));
     }
     for cluster in &update.former_owners {
-        push(DNSClass::NONE, 0, text(mark(cluster)));
+        push(DNSClass::NONE, 0, text(&mark(cluster))?);
     }
     for address in &update.addresses {
         push(DNSClass::IN, update.ttl_seconds, RData::from(*address));
     }
     if let Some(cluster) = &update.owner {
-        push(DNSClass::IN, update.ttl_seconds, text(mark(cluster)));
+        push(DNSClass::IN, update.ttl_seconds, text(&mark(cluster))?);
     }
     Ok(message)
 }
@@ -113,8 +113,9 @@ fn name(text: &str) -> Result<Name, DnsError> {
         .map_err(|error| DnsError::InvalidName { text: text.to_owned(), error: error.into() })
 }
 
-fn text(value: String) -> RData {
-    RData::TXT(TXT::new(vec![value]))
+fn text(value: &str) -> Result<RData, DnsError> {
+    let text = TXT::try_new(std::iter::once(value.as_bytes()));
+    text.map(RData::TXT).map_err(|error| DnsError::Encoding { error: error.into() })
 }
 
 /// The signature of the answer is not checked. A forged one can hide a failure, or make a route's host seem free, but

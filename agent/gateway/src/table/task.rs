@@ -314,6 +314,7 @@ impl Lease {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "hyper returns the request that it could not send")]
     pub fn send(
         &mut self,
         request: Request<Upload>,

@@ -210,7 +210,7 @@ async fn http2_over_tls_reaches_tasks_of_both_versions() {
     node.serve(1, "a.test", "").await;
     node.serve(2, "a.test/grpc", "protocol=grpc").await;
 
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = rustls::ClientConfig::builder_with_provider(skep_io::tls::provider());
     let mut config =
         builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
     config.alpn_protocols.push(b"h2".into());

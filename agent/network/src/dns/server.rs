@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
-use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 use tokio::io::unix::AsyncFd;
@@ -275,7 +274,7 @@ async fn send_later(udp: &UdpSocket, reply: &[u8], client: SocketAddrV4) -> io::
 /// There is no await between receiving datagrams and answering them or passing them to separate tasks. Cancelling this
 /// loop therefore loses no query.
 async fn serve_udp(shared: Arc<Shared>) {
-    let mut rng = SmallRng::from_os_rng();
+    let mut rng = rand::make_rng::<SmallRng>();
     while shared.sockets.udp.readable().await.is_ok() {
         if answer_datagrams(&shared, &mut rng) {
             tokio::task::yield_now().await;
@@ -376,7 +375,7 @@ async fn serve_tcp(shared: Arc<Shared>) {
 
 async fn serve_stream(shared: &Shared, mut stream: TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let mut rng = SmallRng::from_os_rng();
+    let mut rng = rand::make_rng::<SmallRng>();
     loop {
         let packet = async {
             let mut packet = vec![0; usize::from(stream.read_u16().await?)];

@@ -49,7 +49,8 @@ impl Journal {
     /// Appends an update; false when it does not fit and all zones must be written instead. After an error nothing more
     /// may be appended.
     pub fn append(&mut self, update: &Update) -> io::Result<bool> {
-        let mut entry = postcard::to_extend(update, vec![0; HEAD]).map_err(io::Error::other)?;
+        let mut entry = vec![0; HEAD];
+        postcard::to_extend(update, &mut entry).map_err(io::Error::other)?;
         let (head, body) = entry.split_at_mut(HEAD);
         let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= MAX_UPDATE);
         let Some(length) = length else { return Ok(false) };

@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::netd::SandboxDns;
 use crate::netd::zone_snapshot::{Update, ZoneSnapshot};
+use crate::record::Malformed;
 use crate::spec::DnsPorts;
 use crate::spec::SandboxId;
 use crate::tunnel::{Tunnel, TunnelStatus};
@@ -123,7 +124,7 @@ pub trait Framed: Serialize + DeserializeOwned {
     fn zones(&mut self) -> Option<&mut ZoneSnapshot>;
 
     /// The bytes that follow the value.
-    fn trailer(&self) -> postcard::Result<Vec<u8>>;
+    fn trailer(&self) -> io::Result<Vec<u8>>;
 }
 
 impl Framed for Request {
@@ -131,7 +132,7 @@ impl Framed for Request {
         if let Self::PutZones(zones) = self { Some(zones) } else { None }
     }
 
-    fn trailer(&self) -> postcard::Result<Vec<u8>> {
+    fn trailer(&self) -> io::Result<Vec<u8>> {
         if let Self::PutZones(zones) = self { zones.trailer() } else { Ok(Vec::new()) }
     }
 }
@@ -144,7 +145,7 @@ impl Framed for Reply {
         }
     }
 
-    fn trailer(&self) -> postcard::Result<Vec<u8>> {
+    fn trailer(&self) -> io::Result<Vec<u8>> {
         match self {
             Self::Handover { zones, .. } | Self::HandoverAll { zones, .. } => zones.trailer(),
             _ => Ok(Vec::new()),
@@ -152,7 +153,7 @@ impl Framed for Reply {
     }
 }
 
-fn parse<T: Framed>(bytes: &[u8]) -> postcard::Result<T> {
+fn parse<T: Framed>(bytes: &[u8]) -> Result<T, Malformed> {
     let (mut value, rest) = postcard::take_from_bytes::<T>(bytes)?;
     if let Some(zones) = value.zones() {
         zones.read_trailer(rest)?;
@@ -163,8 +164,8 @@ fn parse<T: Framed>(bytes: &[u8]) -> postcard::Result<T> {
 /// Writes one message.
 pub async fn write<T: Framed>(stream: &mut (impl AsyncWrite + Unpin), value: &T) -> io::Result<()> {
     let mut frame = vec![0, 0, 0, 0, FORMAT];
-    frame = postcard::to_extend(value, frame).map_err(invalid)?;
-    frame.extend(value.trailer().map_err(invalid)?);
+    postcard::to_extend(value, &mut frame).map_err(invalid)?;
+    frame.extend(value.trailer()?);
     let length = u32::try_from(frame.len() - 4).ok().filter(|length| *length <= MAX_FRAME);
     let length = length.ok_or_else(|| invalid("the value is too large for a frame"))?;
     frame[..4].copy_from_slice(&length.to_be_bytes());

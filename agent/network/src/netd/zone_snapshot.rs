@@ -4,12 +4,14 @@
 //! the trailer, and newer ones accept zones without it.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::dns::patch::ZonesPatch;
 use crate::dns::zone::{Names, Zone, ZoneKey, Zones};
+use crate::record::Malformed;
 
 /// Identifies one state of the zones. No two states that a process receives have the same revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,14 +52,14 @@ impl ZoneSnapshot {
     }
 
     /// Reads zones with their trailer.
-    pub fn parse(bytes: &[u8]) -> postcard::Result<Self> {
+    pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let (mut snapshot, rest) = postcard::take_from_bytes::<Self>(bytes)?;
         snapshot.read_trailer(rest)?;
         Ok(snapshot)
     }
 
     /// Adds the data from a trailer.
-    pub fn read_trailer(&mut self, trailer: &[u8]) -> postcard::Result<()> {
+    pub fn read_trailer(&mut self, trailer: &[u8]) -> Result<(), Malformed> {
         if trailer.is_empty() {
             return Ok(());
         }
@@ -77,15 +79,16 @@ impl ZoneSnapshot {
     }
 
     /// The trailer; empty when there is no data for it.
-    pub fn trailer(&self) -> postcard::Result<Vec<u8>> {
+    pub fn trailer(&self) -> io::Result<Vec<u8>> {
         let some = self.zones.iter().map(|(key, zone)| (key, Family::<Ipv6Addr>::of(zone)));
         let ipv6: BTreeMap<&ZoneKey, Family<Ipv6Addr>> =
             some.filter(|(_, part)| !part.names.is_empty() || !part.pointers.is_empty()).collect();
-        match (ipv6.is_empty(), self.revision) {
+        let trailer = match (ipv6.is_empty(), self.revision) {
             (true, None) => Ok(Vec::new()),
-            (false, None) => postcard::to_stdvec(&ipv6),
-            (_, revision) => postcard::to_stdvec(&(ipv6, revision)),
-        }
+            (false, None) => postcard::to_vec(&ipv6),
+            (_, revision) => postcard::to_vec(&(ipv6, revision)),
+        };
+        trailer.map_err(io::Error::other)
     }
 }
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, CacheInfo};
+use netlink_packet_route::address::{AddressAttribute, AddressCacheInfo, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::requests::{Requests, family};
@@ -15,11 +15,11 @@ use super::requests::{Requests, family};
 impl Requests {
     /// Adds the address, or sets its remaining life.
     pub fn renew_floating(&mut self, index: u32, address: IpAddr, seconds: u32) -> &mut Self {
-        let (mut message, mut life) = (message(index, address), CacheInfo::default());
+        let (mut message, mut life) = (message(index, address), AddressCacheInfo::default());
         life.ifa_valid = seconds;
         message.attributes.push(AddressAttribute::CacheInfo(life));
         if address.is_ipv6() {
-            message.header.flags = AddressHeaderFlags::Nodad;
+            message.header.flags = AddressHeaderFlags::NoDad;
         }
         self.push(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE, &[])
     }

@@ -100,8 +100,8 @@ mod tests {
             LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(options)]),
             LinkAttribute::IfName("vx0".into()),
         ];
-        let mut bytes = vec![0; message.buffer_len()];
-        message.emit(&mut bytes);
+        let mut bytes = Vec::new();
+        message.emit(&mut bytes).unwrap();
         bytes
     }
 

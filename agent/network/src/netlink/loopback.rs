@@ -10,7 +10,7 @@ use std::net::Ipv6Addr;
 
 use netlink_packet_core::{DefaultNla, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage};
+use netlink_packet_route::tc::{TcAttribute, TcMessage};
 
 use super::requests::Requests;
 use crate::nlattr::Attrs;
@@ -20,11 +20,11 @@ const ALREADY_EXISTS: &[i32] = &[libc::EEXIST, libc::ENOSPC];
 /// Index of the loopback link in every namespace (`LOOPBACK_IFINDEX`).
 const LOOPBACK: u32 = 1;
 /// Parents of filters for arriving packets (include/uapi/linux/pkt_sched.h, `TC_H_CLSACT` and `TC_H_MIN_INGRESS`).
-const CLSACT: TcHandle = TcHandle { major: 0xffff, minor: 0xfff1 };
-const CLSACT_HANDLE: TcHandle = TcHandle { major: 0xffff, minor: 0 };
-const INGRESS: TcHandle = TcHandle { major: 0xffff, minor: 0xfff2 };
+const CLSACT: u32 = 0xffff_fff1;
+const CLSACT_HANDLE: u32 = 0xffff_0000;
+const INGRESS: u32 = 0xffff_fff2;
 /// The first entry of the first `u32` table. The fixed handle prevents duplicates.
-const FIRST: TcHandle = TcHandle { major: 0x8000, minor: 0x0800 };
+const FIRST: u32 = 0x8000_0800;
 /// Priority among filters, stored in the bits above the EtherType.
 const PRIORITY: u32 = 0x534b;
 /// `TCA_OPTIONS`.
@@ -47,19 +47,19 @@ impl Requests {
     pub fn redirect_to_loopback(&mut self, index: u32, from: Option<Ipv6Addr>, to: Ipv6Addr) -> &mut Self {
         let mut qdisc = message(index, CLSACT, CLSACT_HANDLE, "clsact");
         qdisc.header.info = 0;
-        self.push(RouteNetlinkMessage::NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL, ALREADY_EXISTS);
+        self.push(RouteNetlinkMessage::NewQdisc(qdisc), NLM_F_CREATE | NLM_F_EXCL, ALREADY_EXISTS);
         let mut filter = message(index, INGRESS, FIRST, "u32");
         filter.header.info = PRIORITY << 16 | u32::from(0x86dd_u16.to_be());
         filter.attributes.push(TcAttribute::Other(DefaultNla::new(OPTIONS, options(from, to).as_slice().to_vec())));
-        self.push(RouteNetlinkMessage::NewTrafficFilter(filter), NLM_F_CREATE | NLM_F_EXCL, ALREADY_EXISTS)
+        self.push(RouteNetlinkMessage::NewFilter(filter), NLM_F_CREATE | NLM_F_EXCL, ALREADY_EXISTS)
     }
 }
 
-fn message(index: u32, parent: TcHandle, handle: TcHandle, kind: &str) -> TcMessage {
+fn message(index: u32, parent: u32, handle: u32, kind: &str) -> TcMessage {
     let mut message = TcMessage::default();
     message.header.index = i32::try_from(index).unwrap_or(i32::MAX);
-    message.header.parent = parent;
-    message.header.handle = handle;
+    message.header.parent = parent.into();
+    message.header.handle = handle.into();
     message.attributes.push(TcAttribute::Kind(kind.to_owned()));
     message
 }
@@ -90,6 +90,6 @@ fn options(from: Option<Ipv6Addr>, to: Ipv6Addr) -> Attrs {
 /// struct tc_u32_key: mask, value, offset, mask for the offset; one per word of the address.
 fn keys(offset: u32, address: Ipv6Addr) -> Vec<u8> {
     let words = address.octets();
-    let words = words.chunks_exact(4).zip((offset..).step_by(4));
-    words.flat_map(|(word, at)| [&[0xff; 4], word, &at.to_ne_bytes(), &[0; 4]].concat()).collect()
+    let words = words.as_chunks::<4>().0.iter().zip((offset..).step_by(4));
+    words.flat_map(|(word, at)| [[0xff; 4], *word, at.to_ne_bytes(), [0; 4]].concat()).collect()
 }

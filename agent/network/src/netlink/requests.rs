@@ -160,7 +160,7 @@ impl Requests {
             LinkAttribute::Mtu(veth.mtu),
             LinkAttribute::LinkInfo(vec![
                 LinkInfo::Kind(InfoKind::Veth),
-                LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
+                LinkInfo::Data(InfoData::Veth(vec![InfoVeth::Peer(peer)])),
             ]),
         ];
         message.attributes.extend(veth.mac.map(|mac| LinkAttribute::Address(mac.0.to_vec())));
@@ -185,7 +185,7 @@ impl Requests {
                     InfoVxlan::Port(vxlan.port),
                     InfoVxlan::Learning(false),
                     InfoVxlan::Proxy(vxlan.proxy),
-                    InfoVxlan::UDPCsum(true),
+                    InfoVxlan::UdpCsum(true),
                 ])),
             ]),
         ];
@@ -300,8 +300,8 @@ impl Requests {
             }
             IpAddr::V4(_) => (),
             IpAddr::V6(_) => {
-                message.header.flags = AddressHeaderFlags::Nodad | AddressHeaderFlags::Permanent;
-                message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Permanent));
+                message.header.flags = AddressHeaderFlags::NoDad | AddressHeaderFlags::Permanent;
+                message.attributes.push(AddressAttribute::Flags(AddressFlags::NoDad | AddressFlags::Permanent));
             }
         }
         self.push(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_EXCL, EXISTS)
@@ -341,7 +341,7 @@ fn neighbour(index: u32, entry: Neighbour) -> NeighbourMessage {
         }
         Neighbour::Port(mac) => {
             message.header.family = AddressFamily::Bridge;
-            message.header.state = NeighbourState::Noarp;
+            message.header.state = NeighbourState::NoArp;
             message.header.flags = NeighbourFlags::Controller;
             message.attributes = vec![NeighbourAttribute::LinkLayerAddress(mac.0.to_vec())];
         }

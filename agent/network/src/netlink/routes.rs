@@ -126,7 +126,7 @@ fn route(to: IpNet, via: Via, table: u32) -> RouteMessage {
             message.attributes.push(RouteAttribute::Oif(index));
         }
         Via::Gateway(gateway, index) => {
-            message.header.flags = RouteFlags::Onlink;
+            message.header.flags = RouteFlags::OnLink;
             message.attributes.push(RouteAttribute::Gateway(route_address(gateway)));
             message.attributes.push(RouteAttribute::Oif(index));
         }

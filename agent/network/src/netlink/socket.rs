@@ -7,10 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use netlink_packet_core::{
     Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
-    NetlinkPayload,
 };
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::link::{LinkAttribute, LinkExtentMask, LinkMessage};
+use netlink_packet_route::link::{LinkAttribute, LinkExtMask, LinkMessage};
 use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -46,7 +45,7 @@ impl Rtnl {
             let mut bytes = Vec::new();
             for (number, request) in part.iter().enumerate() {
                 let sequence = u32::try_from(number).expect("at most 2000");
-                append(&mut bytes, &request.message, NLM_F_REQUEST | NLM_F_ACK | request.flags, sequence);
+                append(&mut bytes, &request.message, NLM_F_REQUEST | NLM_F_ACK | request.flags, sequence)?;
             }
             let answer = self.socket.request(&bytes)?;
             for (sequence, error) in answer.errors {
@@ -63,7 +62,7 @@ impl Rtnl {
     /// The payloads of the replies to one request.
     fn get(&mut self, message: &RouteNetlinkMessage, flags: u16) -> io::Result<Vec<Vec<u8>>> {
         let mut bytes = Vec::new();
-        append(&mut bytes, message, NLM_F_REQUEST | flags, 0);
+        append(&mut bytes, message, NLM_F_REQUEST | flags, 0)?;
         let answer = self.socket.request(&bytes)?;
         match answer.errors.into_iter().next() {
             Some((_, error)) => Err(error),
@@ -112,7 +111,7 @@ impl Rtnl {
 
     pub fn links(&mut self) -> io::Result<Vec<Link>> {
         let mut request = LinkMessage::default();
-        request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])];
+        request.attributes = vec![LinkAttribute::ExtMask(LinkExtMask::SkipStats)];
         let messages = self.get(&RouteNetlinkMessage::GetLink(request), NLM_F_DUMP)?;
         Ok(messages.iter().filter_map(|message| Link::parse(message)).collect())
     }
@@ -187,15 +186,13 @@ impl Rtnl {
     }
 }
 
-fn append(out: &mut Vec<u8>, message: &RouteNetlinkMessage, flags: u16, sequence: u32) {
+fn append(out: &mut Vec<u8>, message: &RouteNetlinkMessage, flags: u16, sequence: u32) -> io::Result<()> {
     let mut message = NetlinkMessage::from(message.clone());
     message.header.flags = flags;
     message.header.sequence_number = sequence;
-    message.finalize();
-    debug_assert!(matches!(message.payload, NetlinkPayload::InnerMessage(_)));
-    let at = out.len();
-    out.resize(at + message.buffer_len().next_multiple_of(4), 0);
-    Emitable::emit(&message, &mut out[at..]);
+    message.emit(out).map_err(io::Error::other)?;
+    out.resize(out.len().next_multiple_of(4), 0);
+    Ok(())
 }
 
 fn is_ours(message: &RouteMessage) -> bool {
@@ -254,7 +251,7 @@ fn read_neighbour(message: &NeighbourMessage) -> Option<Neighbour> {
             Some(Neighbour::Address(address, mac))
         }
         (AddressFamily::Bridge, Some(to)) => Some(Neighbour::Tunnel(mac, to)),
-        (AddressFamily::Bridge, None) if controlled && message.header.state == NeighbourState::Noarp => {
+        (AddressFamily::Bridge, None) if controlled && message.header.state == NeighbourState::NoArp => {
             Some(Neighbour::Port(mac))
         }
         _ => None,

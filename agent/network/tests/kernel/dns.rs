@@ -16,6 +16,7 @@ use skep_network::netd::{Client, ClientConfig};
 use skep_network::{DnsPorts, SandboxDns, SandboxId};
 use skep_test_support::eventually;
 use skep_test_support::namespaces::Namespace;
+use skep_test_support::programs;
 
 /// An IPv6 address in the zones.
 const SIX: Ipv6Addr = Ipv6Addr::new(0xfd00, 1, 0, 0, 0, 0, 0, 6);
@@ -35,9 +36,7 @@ impl Folder {
     }
 
     fn config(&self) -> ClientConfig {
-        let test = std::env::current_exe().unwrap();
-        let exe = test.parent().unwrap().parent().unwrap().join("examples/netd");
-        ClientConfig::new(self.0.path(), exe)
+        ClientConfig::new(self.0.path(), programs::netd())
     }
 
     /// Running processes of this folder.

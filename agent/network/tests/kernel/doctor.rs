@@ -11,6 +11,7 @@ use skep_network::{BridgeAttachment, HostPort, NodeNetwork, SandboxId, SandboxSp
 use skep_proto::model::doctor::{Check, Outcome};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::{NetworkId, NodeId};
+use skep_test_support::programs;
 
 use crate::world::netd_process::NetdProcess;
 use crate::world::{World, eventually, pings, run};
@@ -47,18 +48,13 @@ async fn one_node(folder: &Path, exe: &Path) -> (World, NetworkId, skep_network:
     (w, net, a, served)
 }
 
-pub fn netd() -> std::path::PathBuf {
-    let test = std::env::current_exe().unwrap();
-    test.parent().unwrap().parent().unwrap().join("examples/netd")
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn dns_answers_are_checked_inside_containers() {
     let folder = tempfile::tempdir().unwrap();
     // A separate link to the program, so that it can be removed.
     let exe = folder.path().join("netd");
-    std::os::unix::fs::symlink(netd(), &exe).unwrap();
+    std::os::unix::fs::symlink(programs::netd(), &exe).unwrap();
     let (w, net, a, served) = one_node(folder.path(), &exe).await;
     let network = &w.nodes[0].network;
     let examine = async || network.examine_drift().await;
@@ -128,7 +124,7 @@ async fn dns_answers_are_checked_inside_containers() {
     assert_reported(&checks, "names", Outcome::Failed, &["the name server does not answer"], "look in this node's log");
 
     // After a restart it answers from its records, and after an update correctly.
-    std::os::unix::fs::symlink(netd(), &exe).unwrap();
+    std::os::unix::fs::symlink(programs::netd(), &exe).unwrap();
     eventually("the process runs again", || find_process(folder.path()));
     served.client().put_zones(Zones::new()).await.unwrap();
     assert!(!find(&examine().await, "answers").is_empty());
@@ -138,7 +134,7 @@ async fn dns_answers_are_checked_inside_containers() {
 #[ignore = "needs root"]
 async fn on_a_node_with_many_containers_only_some_are_probed_in_bounded_time() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut w, net, _, served) = one_node(folder.path(), &netd()).await;
+    let (mut w, net, _, served) = one_node(folder.path(), &programs::netd()).await;
     for number in 4..=40 {
         w.task(number, 0, None, net, &format!("10.0.1.{}/24", 100 + number)).await;
     }
@@ -169,7 +165,7 @@ fn find_process(folder: &Path) -> bool {
 #[ignore = "needs root"]
 async fn changed_rules_elements_and_links_are_reported() {
     let folder = tempfile::tempdir().unwrap();
-    let (w, _, a, _served) = one_node(folder.path(), &netd()).await;
+    let (w, _, a, _served) = one_node(folder.path(), &programs::netd()).await;
     let network = &w.nodes[0].network;
     is_well(&network.examine_drift().await);
     let (node, inside) =
@@ -258,7 +254,7 @@ async fn rules_of_other_programs_are_no_difference_but_replaced_ones_are() {
 #[ignore = "needs root"]
 async fn a_fault_that_the_watch_cannot_repair_stays_reported() {
     let folder = tempfile::tempdir().unwrap();
-    let (w, _, a, _served) = one_node(folder.path(), &netd()).await;
+    let (w, _, a, _served) = one_node(folder.path(), &programs::netd()).await;
     let (network, stop) = (w.nodes[0].network.clone(), tokio_util::sync::CancellationToken::new());
     let watching = tokio::spawn({
         let (network, stop) = (network.clone(), stop.clone());

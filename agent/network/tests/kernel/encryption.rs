@@ -12,6 +12,7 @@ use std::time::Duration;
 use skep_network::{NodeIdentity, NodeNetwork, Sandbox, TunnelPath, Tunnels, netd};
 use skep_proto::model::TaskId;
 use skep_proto::model::service::Protocol;
+use skep_test_support::programs;
 
 use crate::world::wire::Capture;
 use crate::world::{CLIENT, World, ask_tcp, ask_udp, eventually, pings, reaches, run, serve_tcp, serve_udp, within};
@@ -433,8 +434,7 @@ async fn an_unencrypted_network_becomes_encrypted_when_the_view_says_so() {
 /// Has a separate process own a node's link, like `skep net`, in the node's namespace.
 async fn with_process(w: &mut World, node: usize) -> Arc<netd::Client> {
     let at = &w.nodes[node];
-    let own = std::env::current_exe().unwrap();
-    let program = own.ancestors().nth(2).unwrap().join("examples").join("netd");
+    let program = programs::netd();
     let script = at.config.state_dir.with_extension("netd.sh");
     let line = format!("#!/bin/sh\nexec nsenter --net={} {} \"$@\"\n", at.netns.display(), program.display());
     std::fs::write(&script, line).unwrap();

@@ -78,7 +78,7 @@ async fn ipv6_connections_survive_a_restart_and_an_older_sandbox_gets_its_twin_a
     let part: (Vec<Option<Ipv6Net>>, Vec<Option<Ipv6Addr>>, Vec<Link>) =
         (vec![b.links[0].address6], Vec::new(), b.links.iter().map(|link| (link.address6, link.gateway6)).collect());
     // Followed by port ranges, links, options of links, two extras and the mark of a relay, of which it has none.
-    let part = postcard::to_stdvec(&(part, [0_u8; 6])).unwrap();
+    let part = postcard::to_vec(&(part, [0_u8; 6])).unwrap();
     let path = w.nodes[1].config.sandbox_dir().join(format!("{}.record", TaskId(2)));
     let mut record = std::fs::read(&path).unwrap();
     assert!(record.ends_with(&part));

@@ -19,6 +19,7 @@ use skep_network::netd::{Client, ClientConfig};
 use skep_network::{NodeIdentity, NodeNetwork, SandboxDns, SandboxId};
 use skep_proto::model::view::{EndpointAddress, EndpointView};
 use skep_proto::model::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_test_support::programs;
 
 use crate::world::{self, World, eventually, within};
 
@@ -31,8 +32,7 @@ struct Netd {
 impl Netd {
     fn new(netns: &Path) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let test = std::env::current_exe().unwrap();
-        let program = test.parent().unwrap().parent().unwrap().join("examples/netd");
+        let program = programs::netd();
         let exe = dir.path().join("netd-in-node");
         let text = format!("#!/bin/sh\nexec nsenter --net={} {} \"$@\"\n", netns.display(), program.display());
         fs::write(&exe, text).unwrap();

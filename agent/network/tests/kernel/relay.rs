@@ -5,6 +5,7 @@ use std::net::TcpListener;
 
 use skep_network::{BridgeAttachment, HostPort, SandboxId, SandboxSpec};
 use skep_proto::model::service::Protocol;
+use skep_test_support::programs;
 
 use crate::world::netd_process::NetdProcess;
 use crate::world::{CLIENT6, World, ask_tcp, node6, serve_tcp, within};
@@ -13,7 +14,7 @@ use crate::world::{CLIENT6, World, ask_tcp, node6, serve_tcp, within};
 #[ignore = "needs root"]
 async fn a_published_port_is_relayed_only_if_nothing_listens_on_ipv6() {
     let (mut w, folder) = (World::new(2), tempfile::tempdir().unwrap());
-    let _netd = NetdProcess::start(&mut w, 1, folder.path(), &crate::doctor::netd()).await;
+    let _netd = NetdProcess::start(&mut w, 1, folder.path(), &programs::netd()).await;
     let net = w.network(1);
     let service = w.service(1, net, "10.0.1.200/24", &[80, 81, 82].map(|port| (Protocol::Tcp, 8000 + port, port)));
     w.apply().await;

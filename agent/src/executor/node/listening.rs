@@ -90,7 +90,7 @@ mod tests {
     async fn a_program_may_close_the_connection_or_ignore_it() {
         for closes in [true, false] {
             let (listener, address) = listen().await;
-            let serve = async { Some(listener.accept().await.unwrap().0).filter(|_| !closes) };
+            let serve = async { (!closes).then_some(listener.accept().await.unwrap().0) };
             assert!(tokio::join!(probe(address), serve).0, "{closes}");
         }
     }

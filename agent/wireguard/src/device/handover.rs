@@ -91,7 +91,7 @@ pub fn save(shared: &Shared) -> Vec<u8> {
     });
     let udp_segment = shared.udp_segment.load(std::sync::atomic::Ordering::Relaxed);
     let saved = Saved { mtu: shared.mtu, tap: shared.tap_offload as u8, udp_segment, udp_gro: shared.udp_gro, config };
-    let body = Zeroizing::new(postcard::to_stdvec(&saved).expect("plain values in memory have an encoding"));
+    let body = Zeroizing::new(postcard::to_vec(&saved).expect("plain values in memory have an encoding"));
     [&[FORMAT], body.as_slice()].concat()
 }
 
@@ -150,7 +150,7 @@ mod tests {
         };
         let config = Some(SavedConfig { private_key: [3; 32], peers: vec![peer] });
         let saved = Saved { mtu: 1420, tap: 3, udp_segment: true, udp_gro: false, config };
-        let state = [&[FORMAT], postcard::to_stdvec(&saved).unwrap().as_slice()].concat();
+        let state = [&[FORMAT], postcard::to_vec(&saved).unwrap().as_slice()].concat();
         let restored = restore(&state).unwrap();
         let (config, endpoints) = restored.config.unwrap();
         assert_eq!(endpoints, [Some("[::1]:7".parse().unwrap())]);

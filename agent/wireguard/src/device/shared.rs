@@ -13,7 +13,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use rand::TryRngCore as _;
+use rand::TryRng as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{
@@ -140,7 +140,7 @@ pub struct OsEntropy;
 impl Entropy for OsEntropy {
     fn fill(&mut self, bytes: &mut [u8]) {
         // Each call reads from the kernel, so there is no generator state in memory that has to be erased.
-        rand::rngs::OsRng.try_fill_bytes(bytes).expect("the operating system gives random numbers");
+        rand::rngs::SysRng.try_fill_bytes(bytes).expect("the operating system gives random numbers");
     }
 }
 

@@ -4,18 +4,17 @@
 /// last one have an even length.
 pub fn sum(bytes: &[u8]) -> u64 {
     // Adds 32-bit words in 64-bit lanes, which cannot overflow below 16 GB and which the compiler vectorizes.
-    let words = bytes.chunks_exact(4);
+    let (words, rest) = bytes.as_chunks::<4>();
     let mut tail = [0; 4];
-    tail[..words.remainder().len()].copy_from_slice(words.remainder());
+    tail[..rest.len()].copy_from_slice(rest);
     let mut lanes = [0u64; 8];
-    let mut eights = bytes.chunks_exact(32);
-    for eight in &mut eights {
-        for (lane, word) in lanes.iter_mut().zip(eight.chunks_exact(4)) {
-            *lane += u64::from(u32::from_ne_bytes([word[0], word[1], word[2], word[3]]));
+    let (eights, rest) = words.as_chunks::<8>();
+    for eight in eights {
+        for (lane, word) in lanes.iter_mut().zip(eight) {
+            *lane += u64::from(u32::from_ne_bytes(*word));
         }
     }
-    let rest = eights.remainder().chunks_exact(4);
-    let rest: u64 = rest.map(|word| u64::from(u32::from_ne_bytes([word[0], word[1], word[2], word[3]]))).sum();
+    let rest: u64 = rest.iter().map(|word| u64::from(u32::from_ne_bytes(*word))).sum();
     lanes.iter().sum::<u64>() + rest + u64::from(u32::from_ne_bytes(tail))
 }
 

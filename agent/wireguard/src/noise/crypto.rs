@@ -1,8 +1,8 @@
 //! The cryptographic primitives, with the names of the paper (section 5.4): HASH, MAC, HMAC, KDF, AEAD, XAEAD, DH.
 
 use blake2::{Blake2s256, Blake2sMac, Digest as _, digest::consts::U16, digest::typenum::Unsigned as _};
-use chacha20poly1305::{KeyInit as _, XChaCha20Poly1305, aead::AeadInOut as _};
-use hmac::{Mac as _, SimpleHmac};
+use chacha20poly1305::{XChaCha20Poly1305, aead::AeadInOut as _};
+use hmac::{KeyInit as _, Mac as _, SimpleHmac};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
@@ -25,7 +25,7 @@ pub fn hash(parts: &[&[u8]]) -> [u8; 32] {
 /// Keyed BLAKE2s with 16 bytes of output. The key has 16 or 32 bytes.
 pub fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 16] {
     const { assert!(U16::USIZE == 16) };
-    let mut mac = <Blake2sMac<U16> as hmac::Mac>::new_from_slice(key).expect("keys of 16 and 32 bytes are in range");
+    let mut mac = Blake2sMac::<U16>::new_from_slice(key).expect("keys of 16 and 32 bytes are in range");
     for part in parts {
         hmac::Mac::update(&mut mac, part);
     }
@@ -34,7 +34,7 @@ pub fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 16] {
 
 /// HMAC-BLAKE2s.
 fn hmac(key: &[u8], parts: &[&[u8]]) -> Secret {
-    let mut hmac = <SimpleHmac<Blake2s256> as hmac::Mac>::new_from_slice(key).expect("HMAC takes keys of any size");
+    let mut hmac = SimpleHmac::<Blake2s256>::new_from_slice(key).expect("HMAC takes keys of any size");
     for part in parts {
         hmac.update(part);
     }

@@ -68,7 +68,7 @@ impl Session {
     /// Reserves `count` counters and returns the first one. None if that would exceed `limit`; then none of them is
     /// reserved.
     pub fn reserve(&self, count: u64, limit: u64) -> Option<u64> {
-        let first = self.next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
+        let first = self.next.try_update(Ordering::Relaxed, Ordering::Relaxed, |next| {
             next.checked_add(count).filter(|end| *end <= limit)
         });
         first.ok()

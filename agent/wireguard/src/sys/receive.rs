@@ -56,7 +56,7 @@ impl Inbox {
             unsafe { mem::zeroed() };
         let mut addresses = [RawAddress::empty(); MAX_MESSAGES];
         let mut controls = [Control([0; 64]); MAX_MESSAGES];
-        for (i, buffer) in self.buffer.chunks_exact_mut(MESSAGE_BUFFER).enumerate() {
+        for (i, buffer) in self.buffer.as_chunks_mut::<MESSAGE_BUFFER>().0.iter_mut().enumerate() {
             iovecs[i] = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: MESSAGE_BUFFER };
             let header = &mut messages[i].msg_hdr;
             header.msg_name = (&raw mut addresses[i].storage).cast();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use rand::Rng;
+use rand::RngExt;
 use serde::Deserialize;
 use skep_backend::engine::{Attached, TerminalSize};
 use skep_proto::model::ContainerId;

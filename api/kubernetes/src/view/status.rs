@@ -44,7 +44,7 @@ impl Counts {
                 counts.began_at = Some(counts.began_at.map_or(created, |began| began.min(created)));
             }
             if state.is_terminal() {
-                counts.ended_at = counts.ended_at.max(Some(task.status.at).filter(|_| is_updated));
+                counts.ended_at = counts.ended_at.max(is_updated.then_some(task.status.at));
                 counts.succeeded += u64::from(is_updated && state == TaskState::Complete);
                 counts.failed += u64::from(is_updated && matches!(state, TaskState::Failed | TaskState::Rejected));
             } else if task.desired < TaskState::Shutdown {

@@ -137,7 +137,7 @@ fn verify(chain: &[CertificateDer<'_>], name: &ServerName<'_>, bundle: &str) -> 
     };
     let parsed = ParsedCertificate::try_from(own)?;
     if !trusted.iter().any(|root| root[..] == own[..]) {
-        let (mut roots, provider) = (RootCertStore::empty(), rustls::crypto::ring::default_provider());
+        let (mut roots, provider) = (RootCertStore::empty(), skep_io::tls::provider());
         roots.add_parsable_certificates(trusted);
         let algorithms = provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, UnixTime::now(), algorithms)

@@ -1,6 +1,6 @@
 //! The object that a write asks for, before it is checked and stored.
 
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use skep_proto::model::Document;
 

@@ -245,7 +245,7 @@ impl Build<'_> {
         order::remove_labels(&mut spec.annotations.labels);
         // What earlier releases applied stays as it was.
         let has_order = known.is_current() && (known.is_api || context.has_details());
-        spec.order = Some(Self::order(context, has_order, problems)).filter(|_| has_order);
+        spec.order = has_order.then_some(Self::order(context, has_order, problems));
         if let Some(order) = &mut spec.order {
             // An annotation has given it Docker's settings.
             if spec.update != workload.update {

@@ -114,7 +114,7 @@ fn large(tag: u64, bytes: usize, rest: &str) -> String {
     let mut noise = vec![0; bytes];
     let mut random = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(tag);
     let mut service = |n| {
-        rand::RngCore::fill_bytes(&mut random, &mut noise);
+        rand::Rng::fill_bytes(&mut random, &mut noise);
         format!("s{n}: {{image: 'x:{tag}', restart: always, labels: {{noise: 'x{}'}}}}, ", hex::encode(&noise))
     };
     format!("services: {{{}{rest}}}", String::from_iter((0..20).map(&mut service)))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_cluster::ControlError;
 use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
@@ -93,7 +93,7 @@ pub fn remove(service: &Service, state: &State) -> Group {
 
 /// Removes a service at a client's request. The document that the service was made from is removed too, or the service
 /// would be created again.
-pub fn remove_for_client(service: &Service, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+pub fn remove_for_client(service: &Service, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
     let document = service.spec.annotations.labels.get(DOCUMENT_LABEL).and_then(|id| id.parse().ok());
     let document = document.and_then(|id| state.documents().get(id));
     document.map(|document| workloads::check_removal(document)).transpose()?;

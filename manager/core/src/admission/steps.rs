@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_cluster::ControlError;
 use skep_cluster::admission::ServiceUpdate;
 use skep_cluster::stacks::{Action, Step};
@@ -15,14 +15,14 @@ use crate::store::{Change, Group, Kind, State};
 
 /// Returns the changes of an action. They remove the documents that the action consumes, so that it takes effect only
 /// once.
-pub fn admit(action: Action, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+pub fn admit(action: Action, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
     let mut group = changes(action.step, state, rng)?;
     let removals = action.consumes.iter().map(|id| Change::Delete { kind: Kind::Document, id: id.0, if_version: 0 });
     group.changes.extend(removals);
     Ok(group)
 }
 
-fn changes(step: Step, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
     Ok(Group::of(match step {
         Step::Together(steps) => return together(steps, state, rng),
         Step::CreateService(spec) => {
@@ -89,7 +89,7 @@ fn with_file_ids(mut spec: ServiceSpec, state: &State) -> ServiceSpec {
     spec
 }
 
-fn together(steps: Vec<Step>, state: &State, rng: &mut dyn RngCore) -> Result<Group, ControlError> {
+fn together(steps: Vec<Step>, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
     let (mut next, mut all, mut documents) = (state.clone(), Vec::new(), BTreeSet::new());
     for step in steps {
         let group = changes(step, &next, rng)?;
@@ -136,7 +136,7 @@ fn hand_over(
     from: &[ServiceId],
     to: Vec<ServiceSpec>,
     state: &State,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<Group, ControlError> {
     let present = from.iter().filter_map(|id| state.services().get(*id));
     let mut changes = Vec::from_iter(present.flat_map(|old| services::remove(old, state).changes));

@@ -1,5 +1,5 @@
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use skep_cluster::stacks::Step;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};

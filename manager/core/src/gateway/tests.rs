@@ -21,7 +21,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 impl World {
     fn add_site(&mut self, name: &str, route: &str) -> ServiceId {
         self.add_service(name, ServiceMode::Replicated { replicas: 1 }, |spec| {
-            spec.annotations.labels.extend(Some(("skep.route".into(), route.into())).filter(|_| !route.is_empty()));
+            spec.annotations.labels.extend((!route.is_empty()).then_some(("skep.route".into(), route.into())));
         })
     }
 

@@ -10,7 +10,7 @@ mod wakes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::{TaskId, Timestamp};
 
 use crate::autoscale::{Autoscaler, Reports};
@@ -28,7 +28,7 @@ pub const SWEEP: Duration = Duration::from_secs(10);
 pub struct Env<'a> {
     pub now: Timestamp,
     /// Source of new ids.
-    pub rng: &'a mut dyn RngCore,
+    pub rng: &'a mut dyn Rng,
 }
 
 impl Env<'_> {

@@ -224,8 +224,7 @@ pub enum Change {
 impl Change {
     /// Bytes that it takes in an entry.
     pub fn encoded_len(&self) -> usize {
-        postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default())
-            .expect("counting cannot fail and every type has a known length")
+        postcard::serialized_size(self).expect("counting cannot fail and every type has a known length")
     }
 
     /// Creates an object.
@@ -360,13 +359,14 @@ pub enum DecodeError {
     #[error("the log entry has format {found}, this release reads up to {FORMAT}: upgrade this manager")]
     Format { found: u8 },
     #[error("the log entry cannot be decoded")]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>),
 }
 
 impl Entry {
     pub fn encode(&self) -> Bytes {
-        let out = vec![FORMAT];
-        postcard::to_extend(self, out).expect("writing to memory cannot fail and every type has a known length").into()
+        let mut out = vec![FORMAT];
+        postcard::to_extend(self, &mut out).expect("writing to memory cannot fail and every type has a known length");
+        out.into()
     }
 
     /// Decodes an entry.

@@ -133,7 +133,7 @@ pub fn write(state: &State, out: &mut dyn Write) -> io::Result<()> {
     let mut buffer = Vec::new();
     let mut put = |record: Record| -> io::Result<()> {
         buffer.clear();
-        buffer = postcard::to_extend(&record, std::mem::take(&mut buffer)).map_err(io::Error::other)?;
+        postcard::to_extend(&record, &mut buffer).map_err(io::Error::other)?;
         out.write_all(&u32::try_from(buffer.len()).map_err(io::Error::other)?.to_le_bytes())?;
         out.write_all(&buffer)
     };

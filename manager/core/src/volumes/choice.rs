@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{ClusterVolume, Node, NodeState, ServiceMode, VolumeId};
@@ -55,7 +55,7 @@ pub fn choose(
     name: &str,
     node: &Node,
     choice: &VolumeChoice,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<Vec<Change>, ChoiceError> {
     if !state.supports(Feature::Volumes) {
         return Err(ChoiceError::OldManagers);
@@ -176,7 +176,7 @@ pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
 
 /// Creates records for the volumes of a node that is being removed, if services need them and no task has run on any
 /// copy. Once the node's report is gone, nothing else would show that these volumes exist.
-pub fn before_removal(state: &State, node: &Node, rng: &mut dyn RngCore) -> Vec<Change> {
+pub fn before_removal(state: &State, node: &Node, rng: &mut dyn Rng) -> Vec<Change> {
     if !state.supports(Feature::Volumes) {
         return Vec::new();
     }

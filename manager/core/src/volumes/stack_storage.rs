@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_cluster::stacks::Draft;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::Service;
@@ -17,7 +17,7 @@ use crate::store::{Change, State, TaskRow};
 /// Before a service is removed, records the storage that no apply has recorded: the storage of a stack from an earlier
 /// version of skep, and later changes by Docker's clients. The change covers all services of the stack, so only the
 /// first of several removals writes one.
-pub fn before_removal(state: &State, service: &Service, rng: &mut dyn RngCore) -> Option<Change> {
+pub fn before_removal(state: &State, service: &Service, rng: &mut dyn Rng) -> Option<Change> {
     let name = service.spec.annotations.labels.get(STACK_LABEL)?;
     if service.spec.storage.is_none() || name.contains('/') || !state.supports(Feature::Stacks) {
         return None;

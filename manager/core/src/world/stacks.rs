@@ -48,7 +48,7 @@ impl World {
     /// Commits what a function of the admission returns for the present state.
     pub fn commit(
         &mut self,
-        admit: impl FnOnce(&State, &mut dyn rand::RngCore) -> Result<Group, ControlError>,
+        admit: impl FnOnce(&State, &mut dyn rand::Rng) -> Result<Group, ControlError>,
     ) -> Result<(), ControlError> {
         let group = admit(&self.state.at(self.now, self.now), &mut self.rng)?;
         match self.propose(vec![group]).remove(0) {

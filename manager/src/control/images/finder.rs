@@ -86,11 +86,10 @@ impl Found {
             Some(ImagePeer { node: node.to_string(), address })
         };
         let mut rng = rand::rng();
-        let mut peers =
-            self.holders.iter().filter(|node| **node != to).filter_map(peer).choose_multiple(&mut rng, PEERS);
+        let mut peers = self.holders.iter().filter(|node| **node != to).filter_map(peer).sample(&mut rng, PEERS);
         peers.shuffle(&mut rng);
         let others = fetching.into_iter().filter(|node| *node != to && !self.holders.contains(node));
-        peers.extend(others.filter_map(|node| peer(&node)).choose_multiple(&mut rng, PEERS));
+        peers.extend(others.filter_map(|node| peer(&node)).sample(&mut rng, PEERS));
         let manifest = String::from_utf8_lossy(&self.manifest).into_owned();
         OfferedImage { manifest, index: self.index.clone(), ticket: self.ticket.clone(), peers }
     }

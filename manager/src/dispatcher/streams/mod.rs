@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use skep_backend::BoxDuplex;
 use skep_backend::control::ControlError;
 use skep_backend::remote::EngineStreams;
@@ -91,7 +91,7 @@ impl Streams {
     /// Safe: the nonce of an abandoned request becomes invalid.
     pub async fn open(&self, node: NodeId) -> Result<BoxDuplex, StreamError> {
         let mut nonce = Nonce::default();
-        OsRng.try_fill_bytes(&mut nonce).map_err(|_| StreamError::NoRandomness)?;
+        SysRng.try_fill_bytes(&mut nonce).map_err(|_| StreamError::NoRandomness)?;
         let (receiver, stream) = oneshot::channel();
         lock(&self.pending).insert(nonce, Pending { node, receiver });
         let _invalidate = InvalidateNonce { streams: self, nonce };

@@ -8,6 +8,8 @@
 //! batch. `length` is the number of bytes of the records. The checksum covers sequence, length and records. `sequence`
 //! increases by one with each batch, over all segments, so that a missing segment is detected.
 
+use std::convert::Infallible;
+
 use super::super::seal::{OpenError, Sealer};
 use super::super::types::{Entry, EntryPayload, LogId, Membership, Payload, Vote, log_id};
 
@@ -33,7 +35,7 @@ pub enum DecodeError {
     #[error("log entry {index} cannot be opened: {source}")]
     Sealed { index: u64, source: OpenError },
     #[error("the membership in log entry {index} cannot be read: {source}")]
-    Membership { index: u64, source: postcard::Error },
+    Membership { index: u64, source: postcard::DeserializerError<postcard::UnexpectedEnd, Infallible> },
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -156,7 +158,7 @@ fn write_entry(entry: &Entry, seal: &Seal, out: &mut Vec<u8>) -> u8 {
             ENTRY_NORMAL
         }
         EntryPayload::Membership(membership) => {
-            let plain = postcard::to_stdvec(membership).expect("a membership holds only what postcard can write");
+            let plain = postcard::to_vec(membership).expect("a membership holds only what postcard can write");
             seal.sealer.seal(&place(seal, ENTRY_MEMBERSHIP, &entry.log_id), &plain, out);
             ENTRY_MEMBERSHIP
         }

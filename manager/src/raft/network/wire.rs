@@ -43,7 +43,7 @@ fn entry_out(entry: Entry) -> wire::Entry {
         EntryPayload::Blank => P::Blank(true),
         EntryPayload::Normal(payload) => P::Normal(payload.0),
         EntryPayload::Membership(membership) => {
-            let bytes = postcard::to_stdvec(&membership).expect("a membership holds only what postcard can write");
+            let bytes = postcard::to_vec(&membership).expect("a membership holds only what postcard can write");
             P::Membership(bytes.into())
         }
     };
@@ -139,7 +139,7 @@ pub(super) fn answer_in(response: wire::VoteResponse) -> Result<VoteResponse, St
 }
 
 pub(super) fn head_out(vote: &Vote, meta: &SnapshotMeta) -> wire::SnapshotHead {
-    let meta = postcard::to_stdvec(meta).expect("a snapshot's head holds only what postcard can write");
+    let meta = postcard::to_vec(meta).expect("a snapshot's head holds only what postcard can write");
     wire::SnapshotHead { vote: Some(vote_out(vote)), meta: meta.into() }
 }
 

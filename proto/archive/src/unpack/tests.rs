@@ -365,7 +365,7 @@ proptest! {
         }
         if fix_sums {
             // Without this, most damage is detected by the checksum and the later code is not tested.
-            for block in bytes.chunks_exact_mut(512) {
+            for block in bytes.as_chunks_mut::<512>().0 {
                 let sum: u32 = block[..148].iter().chain(&block[156..]).map(|b| u32::from(*b)).sum::<u32>() + 8 * 32;
                 if block[257..262] == *b"ustar" {
                     block[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());

@@ -52,9 +52,9 @@ impl ChangeFiles {
             return Ok(());
         }
         // A full disk may have cut off the last line.
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         file.read_at(&mut last, size.saturating_sub(1))?;
-        if last != [b'\n'] {
+        if last != *b"\n" {
             file.write_all(b"\n")?;
         }
         file.write_all(line)

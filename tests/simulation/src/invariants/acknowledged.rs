@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use rand::Rng;
 use rand::seq::IteratorRandom;
+use rand::{Rng, RngExt};
 use skep_backend::{ControlError, ControlPlane};
 
 use crate::machine::lock;

@@ -26,7 +26,7 @@ use disk::{Condition, MachineDisk};
 use futures_util::FutureExt;
 use net::Tcp;
 use process::{Pace, Process};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use routes::Routes;
 use skep_backend::Swarm;

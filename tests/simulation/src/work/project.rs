@@ -1,6 +1,6 @@
 //! The Compose project that simulated users apply, and what can be wrong with a release of it.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use rand::Rng;
+use rand::RngExt;
 use skep_backend::ControlError;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};

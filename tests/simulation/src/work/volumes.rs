@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use skep_backend::ControlError;
 use skep_proto::labels::{BACKUP_KEEP_LABEL, BACKUP_LABEL};

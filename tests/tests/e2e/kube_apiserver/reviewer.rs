@@ -27,7 +27,7 @@ impl Reviewer {
     /// Serves until the process ends.
     pub fn start(host: &str) -> anyhow::Result<Self> {
         let own = rcgen::generate_simple_self_signed([host.to_owned()])?;
-        let tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let tls = ServerConfig::builder_with_provider(skep_io::tls::provider());
         let tls = tls.with_safe_default_protocol_versions()?.with_no_client_auth();
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
         let tls = Arc::new(tls.with_single_cert(vec![own.cert.der().clone()], key)?);

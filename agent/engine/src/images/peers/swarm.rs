@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use skep_proto::digest::Digest;
 use tokio::time::Instant;
@@ -111,7 +110,7 @@ impl Swarm {
             ask_at: Some(now),
         };
         let peers = nodes.iter().map(peer).collect();
-        let (answers, rng) = (FuturesUnordered::new(), StdRng::from_os_rng());
+        let (answers, rng) = (FuturesUnordered::new(), rand::make_rng::<StdRng>());
         Self { blob, digest, count, peers, requested: HashMap::new(), answers, rng, progress }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use reqwest::header::{ACCEPT, LINK, RANGE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
 use skep_io::task::boxed;

@@ -192,13 +192,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_folder_gives_an_authority_and_a_client_certificate() {
-        super::super::install_tls_provider();
+        skep_io::tls::install_provider();
         let [server, client] =
             ["127.0.0.1", "client"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(client.cert.der().clone()).unwrap();
-        let config = rustls::ServerConfig::builder()
-            .with_client_cert_verifier(WebPkiClientVerifier::builder(Arc::new(roots)).build().unwrap())
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), skep_io::tls::provider());
+        let config = rustls::ServerConfig::builder_with_provider(skep_io::tls::provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_client_cert_verifier(verifier.build().unwrap())
             .with_single_cert(vec![server.cert.der().clone()], server.signing_key.serialize_der().try_into().unwrap());
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.unwrap()));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -83,7 +83,7 @@ pub struct Session {
 impl Registries {
     /// `insecure` lists registries that need no verified TLS, each as `HOST[:PORT]` or as a subnet of addresses.
     pub fn new(insecure: Vec<String>, mirrors: Vec<Mirror>, certificates: PathBuf) -> Self {
-        install_tls_provider();
+        skep_io::tls::install_provider();
         Self { insecure, mirrors, index: "https://index.docker.io".into(), certificates, schemes: Mutex::default() }
     }
 
@@ -257,12 +257,6 @@ impl Session {
 /// The registry's host name: the default registry's name differs from its address.
 fn host_of(registry: &str) -> &str {
     if registry == DEFAULT_REGISTRY { "index.docker.io" } else { registry }
-}
-
-/// Installs ring as the process's TLS provider, unless there is one. reqwest panics without.
-pub fn install_tls_provider() {
-    // Fails if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ async fn a_receivers_certificate_is_checked() {
     let roots = dir.path().join("ca.pem");
     std::fs::write(&roots, own.cert.pem()).unwrap();
     let key = PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(skep_io::tls::provider())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -20,7 +20,7 @@ fn snapshot(with_ipv6: bool, revision: Option<Revision>) -> ZoneSnapshot {
 }
 
 fn serialized(snapshot: &ZoneSnapshot) -> Vec<u8> {
-    let mut bytes = postcard::to_stdvec(snapshot).unwrap();
+    let mut bytes = postcard::to_vec(snapshot).unwrap();
     bytes.extend(snapshot.trailer().unwrap());
     bytes
 }
@@ -66,11 +66,11 @@ fn older_processes_can_read_the_zones_and_their_format_is_read_too() {
     let ipv6: BTreeMap<ZoneKey, Former6> = postcard::from_bytes(rest).unwrap();
     assert_eq!(ipv6[&ZoneKey::Bridge("back".into())].names["six"], ["fd00::5".parse::<Ipv6Addr>().unwrap()]);
 
-    let mut former = postcard::to_stdvec(&zones).unwrap();
-    former.extend(postcard::to_stdvec(&ipv6).unwrap());
+    let mut former = postcard::to_vec(&zones).unwrap();
+    former.extend(postcard::to_vec(&ipv6).unwrap());
     assert_eq!(ZoneSnapshot::parse(&former).unwrap(), ZoneSnapshot { revision: None, ..snapshot.clone() });
     // The format before IPv6.
-    let oldest = ZoneSnapshot::parse(&postcard::to_stdvec(&zones).unwrap()).unwrap();
+    let oldest = ZoneSnapshot::parse(&postcard::to_vec(&zones).unwrap()).unwrap();
     assert_eq!(oldest.zones[&ZoneKey::Bridge("other".into())], snapshot.zones[&ZoneKey::Bridge("other".into())]);
 }
 

@@ -77,7 +77,7 @@ pub fn task(task: &EndpointView, service: Option<&ServiceView>, add: &mut impl F
                 add(&zone, DnsRecord { name, to: Some((*vip, Rank::Service(rank))) });
             }
             // The names exist as long as there is a task, whether or not it serves.
-            let to = Some((address, Rank::Service(rank))).filter(|_| task.serving);
+            let to = task.serving.then_some((address, Rank::Service(rank)));
             add(&zone, DnsRecord { name, to: to.filter(|_| by_name) });
             add(&zone, DnsRecord { name: &tasks, to: to.map(|_| (address, Rank::Service(rank + 1))) });
         }

@@ -44,7 +44,7 @@ fn bridge(number: u8) -> String {
 fn addresses(last: u8, bits: u8) -> Vec<IpNet> {
     let v4 = IpNet::new(Ipv4Addr::new(10, 0, 0, last).into(), 24).unwrap();
     let v6 = IpNet::new(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last.into()).into(), 64).unwrap();
-    [Some(v4).filter(|_| bits & 1 == 0), Some(v6).filter(|_| bits & 2 == 0)].into_iter().flatten().collect()
+    [(bits & 1 == 0).then_some(v4), (bits & 2 == 0).then_some(v6)].into_iter().flatten().collect()
 }
 
 fn own(step: &Step, which: usize) -> String {
@@ -236,7 +236,7 @@ proptest! {
             let patch = index.update(sources.clone());
             prop_assert_eq!(held(index.zones()), plain(&sources));
             // The state of a server that receives only the patches.
-            let sent = postcard::to_stdvec(&patch).unwrap();
+            let sent = postcard::to_vec(&patch).unwrap();
             postcard::from_bytes::<ZonesPatch>(&sent).unwrap().apply(&mut server);
             prop_assert_eq!(&server, index.zones());
             let whole = ZoneIndex::of(sources.clone());

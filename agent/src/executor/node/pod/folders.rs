@@ -81,7 +81,7 @@ fn version(tree: &Tree) -> String {
         hash.update(format!("{path:?} {mode} {}:", content.len()));
         hash.update(content);
     }
-    format!("..{:.16}", format!("{:x}", hash.finalize()))
+    format!("..{:.16}", hex::encode(hash.finalize()))
 }
 
 fn first_name(path: &str) -> &str {

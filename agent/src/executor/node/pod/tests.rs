@@ -23,7 +23,7 @@ fn container(status: ContainerStatus, exit_code: i32, error: &str, at: u64) -> C
             error: error.into(),
             oom_killed: false,
             started_at: None,
-            finished_at: Some(Timestamp(at)).filter(|_| status == ContainerStatus::Exited),
+            finished_at: (status == ContainerStatus::Exited).then_some(Timestamp(at)),
         },
         lacks_lease: false,
         linked_as: Vec::new(),

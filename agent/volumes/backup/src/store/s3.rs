@@ -50,8 +50,7 @@ pub struct S3 {
 impl S3 {
     pub fn new(bucket: &Bucket, repository: &str, request_timeout: Duration) -> Result<Self, Error> {
         check(bucket)?;
-        // It fails if the process has a provider already.
-        _ = rustls::crypto::ring::default_provider().install_default();
+        skep_io::tls::install_provider();
         let mut options = ClientOptions::new()
             .with_allow_http(true)
             .with_connect_timeout(CONNECT_TIMEOUT)

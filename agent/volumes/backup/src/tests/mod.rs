@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustix::fs::OFlags;
 use skep_identity::recovery::RecoveryPassword;
 use skep_mirror::Pass;

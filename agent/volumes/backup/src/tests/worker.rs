@@ -11,7 +11,7 @@ fn child() {
     if std::env::var_os("SKEP_TEST_WORKER").is_some() {
         // The test harness may have begun a line.
         std::io::Write::write_all(&mut std::io::stdout(), b"\n").unwrap();
-        worker::main();
+        _ = worker::main();
     }
 }
 

@@ -91,7 +91,7 @@ pub fn api_time(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<String
     let at = if let Ok(at) = text.parse::<Timestamp>() {
         at
     } else if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
-        local.to_zoned(jiff::tz::TimeZone::system()).with_context(|| format!("{flag} {text}"))?.timestamp()
+        local.to_zoned_datetime(jiff::tz::TimeZone::system()).with_context(|| format!("{flag} {text}"))?.timestamp()
     } else {
         let ago = time_ago(text).with_context(|| {
             format!("{flag} {text}: write a time like 2026-01-02T15:04:05Z, or a duration like 42m or 3d")

@@ -106,7 +106,10 @@ fn label(origin: &Origin) -> String {
 /// In the local time zone, with its offset.
 fn local_time(millis: u64) -> String {
     let at = i64::try_from(millis).ok().and_then(|millis| Timestamp::from_millisecond(millis).ok());
-    at.unwrap_or(Timestamp::MAX).to_zoned(jiff::tz::TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
+    at.unwrap_or(Timestamp::MAX)
+        .to_zoned_datetime(jiff::tz::TimeZone::system())
+        .strftime("%Y-%m-%dT%H:%M:%S%:z")
+        .to_string()
 }
 
 /// The nodes that were named as missing.

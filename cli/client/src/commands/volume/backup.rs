@@ -214,8 +214,9 @@ pub fn is_id(text: &str) -> bool {
 
 /// RFC 3339, or a date and a time in this machine's zone.
 fn parse_time(text: &str) -> anyhow::Result<Timestamp> {
-    let local =
-        || text.parse::<jiff::civil::DateTime>()?.to_zoned(jiff::tz::TimeZone::system()).map(|at| at.timestamp());
+    let local = || {
+        text.parse::<jiff::civil::DateTime>()?.to_zoned_datetime(jiff::tz::TimeZone::system()).map(|at| at.timestamp())
+    };
     let at = text
         .parse::<jiff::Timestamp>()
         .or_else(|_| local())

@@ -103,7 +103,7 @@ fn without_codes_digests_and_records_are_those_of_0_3_0() {
     let (no_times, none) = (Vec::<u64>::new(), Vec::<HostPort>::new());
     let fields = (1u64, 0u64, &no_times, "ready", "no", &none, &none);
     assert_eq!(digest::of(Domain::Extra, 7u32, &extra), digest::of(Domain::Extra, 7u32, fields));
-    assert_eq!(postcard::to_stdvec(&extra).unwrap(), postcard::to_stdvec(&fields).unwrap());
+    assert_eq!(postcard::to_vec(&extra).unwrap(), postcard::to_vec(&fields).unwrap());
     let explanation = Explanation::without_code("no");
     assert_eq!(digest::of(Domain::Blocked, 7u32, explanation), digest::of(Domain::Blocked, 7u32, "no"));
 }

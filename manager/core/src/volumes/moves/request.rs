@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::MoveRoute;
 use skep_proto::model::volume::VolumeUser;
@@ -80,7 +80,7 @@ pub fn begin(
     name: &str,
     from: Option<&Node>,
     to: &Node,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<Accepted, MoveError> {
     if !state.supports(Feature::Moves) {
         return Err(MoveError::OldManagers);
@@ -125,7 +125,7 @@ pub fn cancel(state: &State, name: &str, from: Option<&Node>) -> Result<Accepted
 ///
 /// # Errors
 /// [`MoveError::Unknown`], [`MoveError::NotThere`], [`MoveError::SeveralCopies`].
-pub fn find(state: &State, name: &str, on: Option<&Node>, rng: &mut dyn RngCore) -> Result<ClusterVolume, MoveError> {
+pub fn find(state: &State, name: &str, on: Option<&Node>, rng: &mut dyn Rng) -> Result<ClusterVolume, MoveError> {
     let mut copies = state.volumes_named(name);
     if copies.is_empty() {
         let holders = state.nodes().values().filter(|node| node.description.has_volume(name));

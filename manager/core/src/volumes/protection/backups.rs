@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, Moment, VERIFIED_PARTS, Verification};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::{Hooks, Protection};
@@ -64,7 +64,7 @@ pub fn request(
     state: &State,
     name: &str,
     request: &BackupRequest,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<Group, ProtectionError> {
     let record = labels::find_only(state, name, rng)?;
     if request.cancel {

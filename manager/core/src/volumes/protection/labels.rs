@@ -1,6 +1,6 @@
 //! Checks the labels that protect volumes, and copies them into the records.
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::labels::FAILOVER_LABEL;
 use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
@@ -55,7 +55,7 @@ pub(super) fn follow_services<'a>(round: &mut Round<'a>, record: &'a ClusterVolu
 ///
 /// # Errors
 /// [`ProtectionError`].
-pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) -> Result<Group, ProtectionError> {
+pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn Rng) -> Result<Group, ProtectionError> {
     let mut record = find_only(state, name, rng)?;
     for (key, value) in settings {
         if !protection::is_label(key) || value.len() > 256 {
@@ -97,7 +97,7 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn RngCore) 
 ///
 /// # Errors
 /// [`ProtectionError`].
-pub fn find_only(state: &State, name: &str, rng: &mut dyn RngCore) -> Result<ClusterVolume, ProtectionError> {
+pub fn find_only(state: &State, name: &str, rng: &mut dyn Rng) -> Result<ClusterVolume, ProtectionError> {
     check_managers(state)?;
     let records = state.volumes_named(name);
     if let Some(protected) = records.iter().find(|record| is_protected(record) && is_unique(state, record)) {

@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::RngCore;
+use rand::Rng;
 use skep_cluster::protection::LocatedVolumes;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::LastRound;
@@ -207,7 +207,7 @@ pub fn locate(
     state: &State,
     name: &str,
     on: Option<&Node>,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<LocatedVolumes, ProtectionError> {
     let record = request::find(state, name, on, rng)?;
     let owner = location::owner(state, &record)

@@ -1,6 +1,6 @@
 //! Protection by the labels with which a volume was created: by `docker volume create`, by Compose, or by a restore.
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::backup::BackupHistory;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::volume::VolumeLabels;
@@ -12,7 +12,7 @@ use crate::volumes::choice::mounted;
 use crate::volumes::recorder::new_record;
 
 /// Records the labels that nodes report for volumes whose protection nobody has ever set.
-pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn RngCore) {
+pub(super) fn record(round: &mut Round<'_>, rng: &mut dyn Rng) {
     let state = round.state;
     for node in state.nodes().values().filter(|node| node.state == NodeState::Ready) {
         let mut of_services = None;

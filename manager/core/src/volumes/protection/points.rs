@@ -1,6 +1,6 @@
 //! Backs up the parts of a stack's recovery point in one run, and restores them.
 
-use rand::RngCore;
+use rand::Rng;
 use skep_cluster::protection::{PartRestore, PointRun};
 use skep_proto::model::backup::BackupRun;
 use skep_proto::model::feature::Feature;
@@ -21,7 +21,7 @@ use crate::volumes::recorder::new_record;
 ///
 /// # Errors
 /// [`ProtectionError`].
-pub fn save(state: &State, point: &PointRun, rng: &mut dyn RngCore) -> Result<(Group, u64), ProtectionError> {
+pub fn save(state: &State, point: &PointRun, rng: &mut dyn Rng) -> Result<(Group, u64), ProtectionError> {
     restored::check_may_write(state)?;
     let mut records =
         point.volumes.iter().map(|name| labels::find_only(state, name, rng)).collect::<Result<Vec<_>, _>>()?;
@@ -135,7 +135,7 @@ fn folder(
     stack: &str,
     path: &str,
     node: NodeId,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<ClusterVolume, ProtectionError> {
     let name = folder_name(stack, path);
     let new = new_record(VolumeId::random(rng), &name, able_node(state, node, path)?);

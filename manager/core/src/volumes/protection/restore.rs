@@ -1,6 +1,6 @@
 //! Begins restores: at an operator's request, and of new volumes whose labels name a backup.
 
-use rand::RngCore;
+use rand::Rng;
 use skep_proto::model::backup::{RepositoryAccess, repository_of};
 use skep_proto::model::protection::{Protection, is_name};
 use skep_proto::model::recovery::{Origin, Recovery, RecoveryRequest};
@@ -40,7 +40,7 @@ pub(super) fn record_for(
     name: &str,
     request: &RecoveryRequest,
     node: Option<&Node>,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Result<ClusterVolume, ProtectionError> {
     let origin = request.origin.clone().unwrap_or_default();
     let is_latest = origin.name.is_empty() && !origin.target.is_empty();
@@ -147,7 +147,7 @@ fn any_node<'a>(state: &'a State, targets: &mut Targets<'_>, tasks: &[ServiceRef
 
 /// Begins to restore a volume that a service names with `skep.restore-from`, and that no node has. Each round begins
 /// one restore, so that the next round sees which node it has chosen.
-pub(super) fn fill_new_volumes(round: &mut Round<'_>, rng: &mut dyn RngCore) {
+pub(super) fn fill_new_volumes(round: &mut Round<'_>, rng: &mut dyn Rng) {
     let services = round.state.services().iter();
     let mut asking = services.filter(|(_, service)| !service.pending_delete && labels::has_any(&service.spec));
     let change =
@@ -167,7 +167,7 @@ fn first_missing(
     reference: ServiceRef,
     service: &Service,
     slot: u32,
-    rng: &mut dyn RngCore,
+    rng: &mut dyn Rng,
 ) -> Option<Change> {
     let state = round.state;
     let volumes = mounts::of_slot(&service.spec.task, service, slot);

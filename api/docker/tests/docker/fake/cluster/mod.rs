@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use rand::SeedableRng;
 use skep_backend::remote::EngineStreams;
 use skep_backend::{ControlPlane, Documents};
 use skep_core::allocator::Allocator;
@@ -57,7 +56,7 @@ impl World {
     pub fn new(names: &[&str]) -> Arc<Self> {
         let life = ClusterSpec::default().cert_expiry;
         let ca::Bootstrap { root, tokens, credentials } =
-            ca::bootstrap(CLUSTER, now(), life, &mut rand::rngs::StdRng::from_os_rng()).unwrap();
+            ca::bootstrap(CLUSTER, now(), life, &mut rand::make_rng::<rand::rngs::StdRng>()).unwrap();
         let host = |(name, index): (&&str, u8)| {
             let id = if index == 0 { credentials.identity.node } else { NodeId::random(&mut rand::rng()) };
             (node(id, name, index), FakeEngine::new(name))
