@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Parses `1048576`, `64m`, `1.5g` or `10 MiB` into bytes. All units are powers of 1024 (go-units, `RAMInBytes`).
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = split_number(text.strip_prefix('+').unwrap_or(text));
+    let (number, unit) = split_number(text.trim_prefix('+'));
     let unit = unit.trim().to_ascii_lowercase();
     let prefix = unit.trim_end_matches("ib").trim_end_matches('b');
     let power = ["", "k", "m", "g", "t", "p"].iter().position(|known| *known == prefix)?;
@@ -14,7 +14,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
 /// Parses `500ms`, `1.5h` or `1m30s` (Go, `time.ParseDuration`). Negative durations are refused.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     const SECOND: u64 = 1_000_000_000;
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    let mut rest = text.trim_prefix('+');
     if rest == "0" {
         return Some(Duration::ZERO);
     }

@@ -178,7 +178,7 @@ pub fn wanted_paths(file: &Dockerfile, stages: &[usize]) -> Vec<String> {
 fn context_name(name: &str) -> String {
     let familiar =
         name.parse::<Reference>().map_or_else(|_| name.to_ascii_lowercase(), |reference| reference.familiar());
-    familiar.strip_suffix(":latest").unwrap_or(&familiar).to_owned()
+    familiar.trim_suffix(":latest").to_owned()
 }
 
 impl Build<'_> {
@@ -223,7 +223,7 @@ impl Build<'_> {
                 }
                 Context::Url(url) => Files::Folder(fetch_context(&self.request, url, &self.unique("named")?).await?),
                 Context::Image(reference) => {
-                    let reference = reference.strip_prefix("docker-image://").unwrap_or(reference);
+                    let reference = reference.trim_prefix("docker-image://");
                     Files::Layers(Arc::new(self.image(reference, platform).await?))
                 }
                 Context::Built(all) => {

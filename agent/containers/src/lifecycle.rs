@@ -299,7 +299,7 @@ impl NodeEngine {
     }
 
     pub(super) fn rename(&self, id: ContainerId, name: &str) -> Result<(), EngineError> {
-        let name = name.strip_prefix('/').unwrap_or(name);
+        let name = name.trim_prefix('/');
         check_name(name)?;
         if self.inspect(id)?.config.name == name {
             let text = "Renaming a container with the same name as its current name";

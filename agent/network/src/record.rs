@@ -1,7 +1,6 @@
 //! Records on disk: a format number, then the value in postcard. A record is written to a temporary file and renamed,
 //! so that a reader sees either the old or the new one.
 
-use std::convert::Infallible;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -16,7 +15,7 @@ use crate::error::NetworkError;
 const FORMAT: u16 = 1;
 
 /// Bytes that postcard cannot decode.
-pub type Malformed = postcard::DeserializerError<postcard::UnexpectedEnd, Infallible>;
+pub type Malformed = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
     write_with(path, value, &[]).map(drop)

@@ -4,7 +4,6 @@
 //! later, because it may forbid the calls in between. Loading a filter without no_new_privs needs
 //! CAP_SYS_ADMIN, which the process then keeps until that moment.
 
-use std::convert::Infallible;
 use std::ffi::CString;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -142,7 +141,7 @@ impl Program {
     }
 
     /// Replaces this process, which [`Confinement::complete`] has confined.
-    pub fn exec(&self) -> Result<Infallible, LaunchError> {
+    pub fn exec(&self) -> Result<!, LaunchError> {
         sys::execve(&self.file, &self.args, &self.env)
             .map_err(|source| LaunchError::Exec { path: self.file.to_string_lossy().into_owned(), source })
     }

@@ -1,7 +1,6 @@
 //! System calls without a safe wrapper: fork, execve, signals, clocks and timers, loading of filters and BPF programs.
 #![allow(unsafe_code)] // These calls have no safe form; each use says why it is sound here.
 
-use std::convert::Infallible;
 use std::ffi::{CString, c_int};
 use std::io;
 use std::mem::MaybeUninit;
@@ -222,7 +221,7 @@ pub fn close_all_but(kept: &OwnedFd) -> io::Result<()> {
 }
 
 /// Replaces this process with the program `path`. Returns only on failure.
-pub fn execve(path: &CString, args: &[CString], env: &[CString]) -> Result<Infallible, io::Error> {
+pub fn execve(path: &CString, args: &[CString], env: &[CString]) -> Result<!, io::Error> {
     let pointers = |list: &[CString]| -> Vec<*const libc::c_char> {
         list.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
     };

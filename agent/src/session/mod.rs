@@ -14,7 +14,6 @@ pub mod streams;
 pub mod transport;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -240,7 +239,7 @@ impl Session {
         }
     }
 
-    async fn serve(&mut self, manager: SocketAddr, link: Link, welcome: Welcome) -> Result<Infallible, Ended> {
+    async fn serve(&mut self, manager: SocketAddr, link: Link, welcome: Welcome) -> Result<!, Ended> {
         let (period, periods) = watch::channel(welcome.heartbeat);
         self.deps.desired.session_began(welcome.infra);
         self.deps.status.send_modify(|status| {
@@ -259,7 +258,7 @@ impl Session {
         }
     }
 
-    async fn exchange(&mut self, link: Link, heartbeat: &watch::Sender<Duration>) -> Result<Infallible, Ended> {
+    async fn exchange(&mut self, link: Link, heartbeat: &watch::Sender<Duration>) -> Result<!, Ended> {
         let Link { to_manager, from_manager } = link;
         let mut from_manager = from_manager.ready_chunks(BATCH);
         let mut in_network = self.deps.desired.in_network();
@@ -377,7 +376,7 @@ async fn send_heartbeats(
     to_manager: mpsc::Sender<AgentMessage>,
     mut periods: watch::Receiver<Duration>,
     clock: Clock,
-) -> Result<Infallible, Ended> {
+) -> Result<!, Ended> {
     loop {
         let period = (*periods.borrow_and_update()).clamp(HEARTBEAT.0, HEARTBEAT.1);
         send(&to_manager, AgentMessage::Heartbeat { at: clock() }).await?;

@@ -3,7 +3,6 @@
 //! The node connects, because workers have no open port. The manager is then the HTTP client on the stream, and one
 //! stream serves one connection of a user: `exec`, `logs` and `attach` upgrade it.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ pub struct Http<S>(pub S);
 
 impl<S, B> StreamService for Http<S>
 where
-    S: tower::Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + Sync + 'static,
+    S: tower::Service<Request<Incoming>, Response = Response<B>, Error = !> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
     B: Body + Send + 'static,
     B::Data: Send,

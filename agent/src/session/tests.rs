@@ -1,7 +1,5 @@
 //! The whole agent against managers and a node in memory, on a paused clock.
 
-use std::convert::Infallible;
-
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode};
 use rand::SeedableRng;
@@ -32,7 +30,7 @@ impl Network for NoNetwork {
     }
 }
 
-async fn echo_path(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+async fn echo_path(request: Request<Incoming>) -> Result<Response<String>, !> {
     Ok(Response::new(request.uri().path().to_owned()))
 }
 

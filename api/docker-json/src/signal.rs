@@ -46,7 +46,7 @@ pub fn parse(text: &str) -> Option<i32> {
         return (1..=64).contains(&number).then_some(number);
     }
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let name = upper.trim_prefix("SIG");
     if let Some(rest) = name.strip_prefix("RTMIN") {
         let offset: i32 = if rest.is_empty() { 0 } else { rest.strip_prefix('+')?.parse().ok()? };
         return (0..=30).contains(&offset).then(|| 34 + offset);

@@ -27,7 +27,7 @@ const PATTERN_BYTES: usize = 1 << 20;
 pub(crate) struct ApiVersion(pub u16, pub u16);
 
 impl<S: Send + Sync> FromRequestParts<S> for ApiVersion {
-    type Rejection = std::convert::Infallible;
+    type Rejection = !;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
         Ok(parts.extensions.get().copied().unwrap_or(super::api_version::DEFAULT_VERSION))

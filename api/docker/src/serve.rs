@@ -1,6 +1,5 @@
 //! Serves a router on listeners and on single connections.
 
-use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -199,7 +198,7 @@ pub async fn serve_connection(
 
 /// The extensions of the requests of a connection. Tokens come only over TLS, so only that can be closed.
 type Client = (Option<Peer>, Option<Closer>);
-type Answer = std::pin::Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>> + Send>>;
+type Answer = std::pin::Pin<Box<dyn Future<Output = Result<http::Response<Body>, !>> + Send>>;
 
 fn connection<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     stream: S,
@@ -207,12 +206,7 @@ fn connection<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     client: Client,
 ) -> hyper::server::conn::http1::UpgradeableConnection<
     TokioIo<S>,
-    impl hyper::service::Service<
-        http::Request<Incoming>,
-        Response = http::Response<Body>,
-        Error = Infallible,
-        Future = Answer,
-    >,
+    impl hyper::service::Service<http::Request<Incoming>, Response = http::Response<Body>, Error = !, Future = Answer>,
 > {
     let service = service_fn(move |request: http::Request<Incoming>| -> Answer {
         let (router, (peer, closer)) = (router.clone(), client.clone());

@@ -1,6 +1,5 @@
 //! State that handlers share.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::extract::FromRequestParts;
@@ -47,8 +46,8 @@ pub(crate) struct App {
 }
 
 impl FromRequestParts<Self> for App {
-    type Rejection = Infallible;
-    async fn from_request_parts(parts: &mut Parts, state: &Self) -> Result<Self, Infallible> {
+    type Rejection = !;
+    async fn from_request_parts(parts: &mut Parts, state: &Self) -> Result<Self, !> {
         let mut app = state.clone();
         app.backend.author = parts.extensions.get::<Peer>().map(|peer| peer.author(&parts.headers));
         Ok(app)

@@ -131,8 +131,7 @@ fn label(term: &str) -> Option<Requirement> {
         term.split_at(term.find(|c: char| c.is_whitespace() || "=!<>(".contains(c)).unwrap_or(term.len()));
     let rest = rest.trim_start();
     let value = |text: &str| Some(text.trim().to_owned()).filter(|value| is_label_value(value));
-    let set =
-        |list: &str| list.trim().strip_prefix('(')?.strip_suffix(')')?.split(',').map(value).collect::<Option<_>>();
+    let set = |list: &str| list.trim().strip_circumfix('(', ')')?.split(',').map(value).collect::<Option<_>>();
     let operator = ["==", "!=", "=", ">", "<", "in", "notin", ""].into_iter().find(|word| rest.starts_with(word))?;
     let bound = |text: &str| value(text).filter(|value| value.parse::<i64>().is_ok());
     let (operator, values) = match (operator, &rest[operator.len()..]) {

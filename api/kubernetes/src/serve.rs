@@ -1,7 +1,6 @@
 //! The listener on managers. It opens when the cluster has a record that asks for it, and closes with the manager.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -150,7 +149,7 @@ impl Api {
             async move {
                 let response = api.respond(request.map(Body::new)).await;
                 has_token.fetch_or(response.extensions().get::<Authenticated>().is_some(), Ordering::Relaxed);
-                Ok::<_, Infallible>(response)
+                Ok::<_, !>(response)
             }
         });
         let mut server = auto::Builder::new(TokioExecutor::new());

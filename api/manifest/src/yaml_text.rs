@@ -88,7 +88,7 @@ fn below(value: &Value, depth: usize, dollar: Dollar, out: &mut String) {
 
 /// Whether a block scalar preserves the text.
 fn is_literal(text: &str) -> bool {
-    let body = text.strip_suffix('\n').unwrap_or(text);
+    let body = text.trim_suffix('\n');
     body.contains('\n')
         && !body.ends_with('\n')
         && !body.starts_with([' ', '\t', '\n'])

@@ -15,7 +15,7 @@ use skep_proto::model::{ContainerId, Service, TaskState};
 /// # Errors
 /// When several services have it: a command must not reach the wrong one.
 pub fn service(state: &dyn ClusterState, name: &str) -> Result<Option<Arc<Service>>, ControlError> {
-    let name = name.strip_prefix('/').unwrap_or(name);
+    let name = name.trim_prefix('/');
     let mut services = state.services();
     services.retain(|service| {
         !service.pending_delete

@@ -238,7 +238,7 @@ impl Lab {
 
     /// Replaces this process by a command on a node. Returns only on failure.
     pub fn exec(&self, node: &str, command: &[String]) -> anyhow::Error {
-        let attempt = || -> anyhow::Result<std::convert::Infallible> {
+        let attempt = || -> anyhow::Result<!> {
             let node = self.state.node(node)?;
             let (program, args) = command.split_first().context("no command")?;
             enter(&self.dir, &self.state, &node.name)?;

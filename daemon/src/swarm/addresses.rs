@@ -169,7 +169,7 @@ fn is_interface(name: &str, locals: &[Local]) -> bool {
 
 /// Reads an address without a port; an IPv6 address may stand in brackets.
 fn address(text: &str) -> Option<IpAddr> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let bare = text.strip_circumfix('[', ']');
     match bare {
         Some(bare) => bare.parse().ok().map(IpAddr::V6),
         None => text.parse().ok(),

@@ -13,7 +13,7 @@ const MIN_PREFIX: usize = 4;
 impl Control {
     pub(super) async fn locate_container(&self, reference: &str) -> Result<Option<ContainerLocation>, ControlError> {
         let state = self.read().await?;
-        let reference = reference.strip_prefix('/').unwrap_or(reference);
+        let reference = reference.trim_prefix('/');
         // The name of a container ends with the id of its task.
         if let Some(id) = reference.rsplit('.').next().and_then(|id| id.parse::<TaskId>().ok()) {
             return Ok(state

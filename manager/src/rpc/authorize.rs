@@ -3,7 +3,6 @@
 //! One table lists every method. A method that is not listed is denied, to managers too. The caller's role is that of
 //! its certificate, or worker if the store says so: a demoted manager loses its rights before its certificate expires.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -159,13 +158,13 @@ impl<S> Authorize<S> {
 
 impl<S, B> Service<Request<B>> for Authorize<S>
 where
-    S: Service<Request<B>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<B>, Response = Response<Body>, Error = !>,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Either<S::Future, Ready<Result<Response<Body>, Infallible>>>;
+    type Error = !;
+    type Future = Either<S::Future, Ready<Result<Response<Body>, !>>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(cx)
     }
 

@@ -40,7 +40,7 @@ pub fn replace(path: &Path, content: &[u8], kind: Kind) -> io::Result<()> {
     }
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let folder = path.parent().filter(|folder| !folder.is_empty());
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 

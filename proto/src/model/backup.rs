@@ -373,7 +373,7 @@ impl Bucket {
             .filter(|path| path.len() <= 512 && path.split('/').all(is_word))
             .ok_or_else(|| BucketError::Url { url: url.to_owned() })?;
         let host = ["https://", "http://"].iter().find_map(|scheme| endpoint.strip_prefix(scheme));
-        let host = host.map(|host| host.strip_prefix(BUCKET_IN_HOST).unwrap_or(host));
+        let host = host.map(|host| host.trim_prefix(BUCKET_IN_HOST));
         let is_host =
             |host: &str| !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:[]/".contains(c));
         if !endpoint.is_empty() && !host.is_some_and(is_host) {

@@ -92,7 +92,7 @@ impl TsigKey {
                 _ => return None,
             };
             let secret = BASE64_STANDARD.decode(secret).ok().filter(|secret| !secret.is_empty())?;
-            let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+            let name = name.trim_suffix('.').to_ascii_lowercase();
             is_name(&name).then_some(Self { algorithm, name, secret })
         };
         key().ok_or(DnsProviderError::TsigKey)

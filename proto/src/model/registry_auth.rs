@@ -129,7 +129,7 @@ impl RegistryAuth {
 
 /// One name for each registry.
 pub fn canonical(host: &str) -> String {
-    let host = host.strip_suffix(":443").unwrap_or(host).to_ascii_lowercase();
+    let host = host.trim_suffix(":443").to_ascii_lowercase();
     if [DEFAULT_REGISTRY_HOST, "registry.hub.docker.com"].contains(&&*host) { DEFAULT_REGISTRY.into() } else { host }
 }
 

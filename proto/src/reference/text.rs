@@ -73,7 +73,7 @@ pub fn with_default_tag(text: &str) -> String {
 
 /// Removes the default registry and its default namespace.
 pub fn familiar(text: &str) -> &str {
-    let path = text.strip_prefix("docker.io/").unwrap_or(text);
+    let path = text.trim_prefix("docker.io/");
     path.strip_prefix("library/").filter(|rest| !rest.contains('/')).unwrap_or(path)
 }
 

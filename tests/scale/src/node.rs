@@ -1,6 +1,5 @@
 //! A worker that runs nothing: the real agent over an executor in memory.
 
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,7 +167,7 @@ impl Network for NoNetwork {
 }
 
 /// Answers what managers ask all nodes: their load for the dashboard, and their checks, of which there are none.
-async fn answer(request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+async fn answer(request: Request<Incoming>) -> Result<Response<String>, !> {
     let load = LoadReport { node: vec![LoadPoint { cpu: 500, memory: 8 << 30 }], containers: Vec::new() };
     let now = skep_identity::clock::now().0;
     let body = match request.uri().path().rsplit_once("/skep/").map(|(_, path)| path) {

@@ -118,7 +118,7 @@ fn entries(folder: &Path) -> Vec<String> {
     while let Some(next) = folders.pop() {
         for entry in std::fs::read_dir(&next).into_iter().flatten().flatten() {
             let path = entry.path();
-            found.push(path.strip_prefix(folder).unwrap_or(&path).display().to_string());
+            found.push(path.trim_prefix(folder).display().to_string());
             if path.is_dir() && !path.is_symlink() {
                 folders.push(path);
             }

@@ -232,7 +232,7 @@ impl LayerBuilder {
         for line in text.lines().filter(|line| !line.contains("linux-vdso")) {
             ensure!(!line.contains("not found"), "{}: {line}", program.display());
             let Some(path) = line.split_whitespace().find(|word| word.starts_with('/')) else { continue };
-            let path = path.strip_prefix("/usr").unwrap_or(path);
+            let path = path.trim_prefix("/usr");
             found.insert(format!("usr{path}"));
         }
         if !found.is_empty() {

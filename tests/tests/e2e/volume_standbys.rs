@@ -23,8 +23,7 @@ fn has_copied(counter: &Counter, standby: &str) -> usize {
     eventually(&format!("the standby on {standby} is up to date"), || {
         let waited = began.elapsed().as_secs();
         let listed = counter.lab.skep("m1", "volume ls --cluster --format {{.Standby}}")?;
-        let behind =
-            |line: &str| line.strip_prefix(standby)?.strip_prefix(", ")?.strip_suffix(" s behind")?.parse().ok();
+        let behind = |line: &str| line.strip_prefix(standby)?.strip_circumfix(", ", " s behind")?.parse().ok();
         ensure!(listed.lines().all(|line| behind(line).is_some_and(|seconds: u64| seconds < waited)), "{listed}");
         Ok(())
     });
@@ -88,9 +87,7 @@ fn a_leased_volume_outlives_the_managers_or_its_standby_but_not_both() {
     };
     lab.lab(&["kill", "m1"]).unwrap();
     std::thread::sleep(LEASE_WAIT);
-    eventually("the standby's grants keep it running", || {
-        counts().then_some(()).ok_or_else(|| anyhow::anyhow!("it stands"))
-    });
+    eventually("the standby's grants keep it running", || counts().ok_or_else(|| anyhow::anyhow!("it stands")));
     lab.lab(&["kill", "w2"]).unwrap();
     std::thread::sleep(LEASE_WAIT);
     assert!(!counts(), "it runs without a lease");

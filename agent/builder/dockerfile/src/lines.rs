@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
             let text = format!("dockerfile line greater than maximum allowed size of {MAX_LINE}");
             return Err(Error::new((self.number, self.number), text));
         }
-        Ok(Some(line.strip_suffix(b"\r").unwrap_or(line)))
+        Ok(Some(line.trim_suffix(b"\r")))
     }
 
     fn text(&self, line: &'a [u8]) -> Result<&'a str, Error> {
@@ -91,7 +91,7 @@ pub fn read(content: &[u8]) -> Result<Source, Error> {
     if content.len() > MAX_SIZE {
         return Err(Error::new((1, 1), format!("the Dockerfile is larger than {} MiB", MAX_SIZE >> 20)));
     }
-    let content = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
+    let content = content.trim_prefix(b"\xef\xbb\xbf");
     let is_end: fn(&u8) -> bool = |byte| *byte == b'\n';
     let mut reader = Reader { rest: content.split(is_end).peekable(), number: 0 };
     let mut source = Source {

@@ -68,7 +68,6 @@ impl KnownFiles {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
     use std::fs;
 
     use super::*;
@@ -85,7 +84,7 @@ mod tests {
             for _ in 0..2 {
                 let read = || {
                     reads += 1;
-                    Ok::<_, Infallible>([reads; 32])
+                    Ok::<_, !>([reads; 32])
                 };
                 known.digest(&stat, read).unwrap();
             }

@@ -1,6 +1,5 @@
 //! Reports processes that the kernel kills for lack of memory, whether or not their container survives it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use skep_io::task::boxed;
@@ -23,7 +22,7 @@ const PAUSES_V2: &[u64] = &[250];
 impl Containers {
     /// Runs as long as the container does.
     #[boxed]
-    pub(super) async fn watch_memory(&self, entry: &Entry) -> Infallible {
+    pub(super) async fn watch_memory(&self, entry: &Entry) -> ! {
         let cgroups = self.cgroups_of(entry);
         if let Some(file) = cgroups.oom_file(&entry.id.to_string())
             && let Ok(notices) = OomNotices::open(&file, cgroups.version())

@@ -394,7 +394,7 @@ impl Containers {
     /// # Errors
     /// [`ContainerError::NotFound`], and [`ContainerError::Invalid`] for an ambiguous prefix.
     pub fn find(&self, reference: &str) -> Result<ContainerId, ContainerError> {
-        let reference = reference.strip_prefix('/').unwrap_or(reference);
+        let reference = reference.trim_prefix('/');
         if let Ok(id) = reference.parse::<ContainerId>() {
             return self.entry(id).map(|e| e.id);
         }

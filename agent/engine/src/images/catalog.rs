@@ -102,7 +102,7 @@ impl State {
         if let Some(id) = text.parse::<Reference>().ok().and_then(|reference| self.lookup(&reference)) {
             return self.visible(id).ok_or_else(not_found);
         }
-        let prefix = text.strip_prefix("sha256:").unwrap_or(text);
+        let prefix = text.trim_prefix("sha256:");
         if prefix.is_empty() || prefix.len() > 64 || !prefix.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             return Err(not_found());
         }

@@ -182,7 +182,7 @@ impl ContentStore {
 
 /// The digest in the name of a file with parts.
 fn parts_of(name: &str) -> Option<&str> {
-    name.strip_prefix("spool-")?.strip_suffix(".parts")
+    name.strip_circumfix("spool-", ".parts")
 }
 
 /// Flushes a directory's entries.

@@ -125,7 +125,7 @@ fn plan(state: &State, text: &str, force: bool, usage: &[ImageUse]) -> Result<Re
 /// Whether the image has at most one tag, and all its names are in one repository.
 fn is_single(names: &[&Reference]) -> bool {
     let tags = names.iter().filter(|name| name.digest().is_none()).count();
-    tags <= 1 && names.windows(2).all(|pair| pair[0].name() == pair[1].name())
+    tags <= 1 && names.array_windows().all(|[one, next]| one.name() == next.name())
 }
 
 fn refuse_used(

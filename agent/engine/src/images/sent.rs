@@ -109,7 +109,7 @@ impl Images {
         let state = self.0.catalog.state();
         let stored = state.find(reference)?;
         let label = stored.document.config.labels.get(LABEL);
-        let is_own = label.is_some_and(|label| label.strip_prefix(FORMAT_2).unwrap_or(label) == repository);
+        let is_own = label.is_some_and(|label| label.trim_prefix(FORMAT_2) == repository);
         let image = if is_own { self.lease_of(stored) } else { None };
         image.map(SentImage).ok_or_else(|| ImageError::NotFound(reference.to_owned()))
     }

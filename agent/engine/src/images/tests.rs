@@ -299,7 +299,7 @@ async fn an_ambiguous_prefix_is_refused() {
     }
     let mut digits: Vec<String> = world.images.list().iter().map(|image| image.id[7..8].to_owned()).collect();
     digits.sort();
-    let shared = digits.windows(2).find(|pair| pair[0] == pair[1]).unwrap()[0].clone();
+    let shared = digits.array_windows().find(|[one, next]| one == next).unwrap()[0].clone();
     assert!(matches!(world.images.get(&shared), Err(ImageError::AmbiguousId(_))));
 }
 

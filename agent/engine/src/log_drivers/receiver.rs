@@ -165,7 +165,7 @@ impl Encoder {
                 Some(Part { id, ordinal: last + 1, is_last: !continues })
             }
         };
-        Entry { text: text.strip_suffix('\n').unwrap_or(text), is_error, at_nanos: line.at_nanos, part }
+        Entry { text: text.trim_suffix('\n'), is_error, at_nanos: line.at_nanos, part }
     }
 }
 

@@ -92,7 +92,7 @@ fn given(input: &Input<'_>) -> Vec<Value> {
         (&input.etc.resolv_conf, "/etc/resolv.conf"),
     ];
     let is_free = |target: &str| input.mounts.iter().all(|mount| clean_absolute(&mount.target) != target);
-    let etc = etc.into_iter().filter(|(source, target)| !source.as_os_str().is_empty() && is_free(target));
+    let etc = etc.into_iter().filter(|(source, target)| !source.is_empty() && is_free(target));
     let options: &[&str] = if spec.read_only { &["rbind", "rprivate", "ro"] } else { &["rbind", "rprivate"] };
     let etc = etc.map(|(source, target)| bind(source, target, options));
     let mut all: Vec<Value> = etc.chain(input.mounts.iter().map(one)).collect();

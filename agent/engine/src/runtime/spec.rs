@@ -159,7 +159,7 @@ pub fn parse_signal(text: &str) -> Result<i32, SpecError> {
         "WINCH", "IO", "PWR", "SYS",
     ];
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let name = upper.trim_prefix("SIG");
     let offset = |base: i32, rest: &str| rest.parse::<i32>().ok().map(|n| base + n);
     let number = match name {
         "RTMIN" => Some(34),

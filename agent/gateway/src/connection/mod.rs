@@ -6,7 +6,6 @@ mod linger;
 pub mod proxy_header;
 pub mod tls;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, RawFd};
@@ -121,7 +120,7 @@ async fn serve_http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
             if client.gateway.retiring.is_cancelled() && response.status() != 101 {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         })
     });
     let stream = TokioIo::new(Lingering::new(stream, Arc::clone(&client)));
@@ -138,7 +137,7 @@ async fn serve_http2(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'stati
     let service = service_fn(|request| {
         let client = Arc::clone(&client);
         // Boxed, because hyper moves it several times on its way into a task.
-        Box::pin(async move { Ok::<_, Infallible>(request::answer(&client, request).await) })
+        Box::pin(async move { Ok::<_, !>(request::answer(&client, request).await) })
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.max_header_list_size(MAX_HEAD as u32).max_concurrent_streams(MAX_STREAMS);

@@ -37,7 +37,7 @@ pub fn parse(header: &[u8]) -> Option<Option<IpAddr>> {
             _ => None,
         };
     }
-    let line = str::from_utf8(header.strip_prefix(b"PROXY ")?.strip_suffix(b"\r\n")?).ok()?;
+    let line = str::from_utf8(header.strip_circumfix(b"PROXY ", b"\r\n")?).ok()?;
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["UNKNOWN", ..] => Some(None),
         ["TCP4" | "TCP6", client, _, _, _] => client.parse().ok().map(Some),

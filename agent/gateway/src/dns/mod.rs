@@ -48,7 +48,7 @@ impl<'a> Challenge<'a> {
         let (settings, zone) = account.settings.dns_for(host).ok_or_else(missing)?;
         let provider = DnsProvider::parse(&settings.provider).map_err(|why| AuthorityError::Dns(why.to_string()))?;
         // RFC 8555 sections 7.1.4 and 8.4.
-        let name = format!("_acme-challenge.{}", host.strip_prefix("*.").unwrap_or(host));
+        let name = format!("_acme-challenge.{}", host.trim_prefix("*."));
         let record = Record { zone, name, value, secret: &account.dns_secret.0 };
         Ok(Self { provider, record, wait: Duration::from_secs(settings.wait_seconds.into()) })
     }

@@ -51,7 +51,7 @@ pub fn origin(client: &Client, settings: &NodeGateway, headers: &HeaderMap) -> O
 
 /// Some load balancers add the port.
 fn parse_hop(text: &str) -> Option<IpAddr> {
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let bare = text.strip_circumfix('[', ']').unwrap_or(text);
     let address = bare.parse().ok().or_else(|| text.parse::<SocketAddr>().ok().map(|socket| socket.ip()));
     address.map(|address: IpAddr| address.to_canonical())
 }
@@ -70,8 +70,7 @@ pub fn take_host(head: &mut Parts) -> Option<String> {
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
     };
-    let is_ipv6 =
-        || name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).is_some_and(|a| a.parse::<IpAddr>().is_ok());
+    let is_ipv6 = || name.strip_circumfix('[', ']').is_some_and(|a| a.parse::<IpAddr>().is_ok());
     let is_valid = (is_name(name) || is_ipv6()) && port.bytes().all(|byte| byte.is_ascii_digit());
     is_valid.then(|| name.trim_end_matches('.').to_ascii_lowercase())
 }

@@ -1,8 +1,6 @@
 //! The spelling of the headers of WebSockets. Some servers of devices compare it exactly, and hyper's title case would
 //! give them `Sec-Websocket-Key`.
 
-use std::convert::Infallible;
-
 use http_body_util::Empty;
 use hyper::http::Extensions;
 use hyper::http::request::Parts;
@@ -27,7 +25,7 @@ async fn read_example() -> Extensions {
     let found = std::sync::OnceLock::new();
     let keep = service_fn(|request: Request<_>| {
         _ = found.set(request.into_parts().0.extensions);
-        std::future::ready(Ok::<_, Infallible>(Response::new(Empty::<bytes::Bytes>::new())))
+        std::future::ready(Ok::<_, !>(Response::new(Empty::<bytes::Bytes>::new())))
     });
     let stream = TokioIo::new(tokio::io::join(EXAMPLE, tokio::io::sink()));
     _ = http1::Builder::new().preserve_header_case(true).half_close(true).serve_connection(stream, keep).await;

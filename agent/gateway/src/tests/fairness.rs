@@ -15,7 +15,7 @@ async fn start_streaming(node: &mut Node) {
     let listener = node.listen(1).await;
     node.apply().await;
     let answer = |request: Request<Incoming>| async move {
-        let part = || Ok::<_, Infallible>(Frame::data(Bytes::from_static(&[0; 100_000])));
+        let part = || Ok::<_, !>(Frame::data(Bytes::from_static(&[0; 100_000])));
         let parts = std::iter::repeat_with(part).take(if request.uri().path() == "/endless" { usize::MAX } else { 1 });
         let response = Response::builder().header("set-cookie", "c".repeat(32_000));
         response.body(StreamBody::new(futures_util::stream::iter(parts)))

@@ -11,7 +11,6 @@ mod rules;
 mod silence;
 mod traefik;
 
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,8 +120,8 @@ impl Node {
         answer: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
     ) -> tokio::task::JoinHandle<()>
     where
-        F: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
-        B: hyper::body::Body<Data = Bytes, Error = Infallible> + Send + 'static,
+        F: Future<Output = Result<Response<B>, !>> + Send + 'static,
+        B: hyper::body::Body<Data = Bytes, Error = !> + Send + 'static,
     {
         self.offer(service, task);
         let listener = self.listen(task).await;
@@ -171,7 +170,7 @@ async fn send(port: u16, request: impl AsRef<[u8]>) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-async fn echo(task: u8, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn echo(task: u8, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_or(0, |body| body.to_bytes().len());
     if let Some(millis) = head.uri.path().strip_prefix("/sleep/") {

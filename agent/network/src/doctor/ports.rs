@@ -90,7 +90,7 @@ pub fn programs(sockets: &[Socket]) -> BTreeMap<u64, (String, u32)> {
         let Some(pid) = process.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         for file in std::fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
             let Ok(target) = std::fs::read_link(file.path()) else { continue };
-            let inode = target.to_str().and_then(|t| t.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok());
+            let inode = target.to_str().and_then(|t| t.strip_circumfix("socket:[", ']')?.parse().ok());
             if let Some(inode) = inode.filter(wanted) {
                 let command = std::fs::read_link(process.path().join("exe")).ok();
                 let command = command.and_then(|exe| Some(exe.file_name()?.to_str()?.to_owned())).unwrap_or_default();

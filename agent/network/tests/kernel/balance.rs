@@ -94,7 +94,7 @@ async fn is_as_told(w: &World) {
 
 fn chains(netns: &Path, table: &str) -> BTreeSet<String> {
     let text = run(&format!("nsenter --net={} nft --terse list table {table}", netns.display()));
-    let names = text.lines().filter_map(|line| line.trim().strip_prefix("chain ")?.strip_suffix(" {"));
+    let names = text.lines().filter_map(|line| line.trim().strip_circumfix("chain ", " {"));
     names.map(str::to_owned).collect()
 }
 

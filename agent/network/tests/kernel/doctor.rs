@@ -173,9 +173,9 @@ async fn changed_rules_elements_and_links_are_reported() {
     let sandbox = format!("sandbox {}", skep_network::SandboxId::of_task(skep_proto::model::TaskId(1)));
     // A set of addresses in its table, whatever its name is.
     let listed = run(&format!("{inside} nft list sets ip"));
-    let set = listed.lines().find_map(|line| line.trim().strip_prefix("set ")?.strip_suffix(" {")).unwrap().to_owned();
+    let set = listed.lines().find_map(|line| line.trim().strip_circumfix("set ", " {")).unwrap().to_owned();
     let maps = run(&format!("{inside} nft list maps ip"));
-    let named = maps.lines().filter_map(|line| line.trim().strip_prefix("map ")?.strip_suffix(" {"));
+    let named = maps.lines().filter_map(|line| line.trim().strip_circumfix("map ", " {"));
     let map = named.into_iter().find(|name| !name.starts_with("__")).unwrap().to_owned();
     let again = "find it (a firewall's reload, nft flush ruleset)";
     for (harm, kind, words) in [

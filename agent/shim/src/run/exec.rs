@@ -5,7 +5,6 @@
 //! the node's descriptors and its privileges, and forks; the second one becomes the program. Both report on one socket.
 //! Its end without an error report means that execve(2) succeeded.
 
-use std::convert::Infallible;
 use std::fs;
 use std::io::IoSlice;
 use std::mem::MaybeUninit;
@@ -98,7 +97,7 @@ fn launch(
     exec: &Exec,
     streams: Option<ChildEnds>,
     report: &OwnedFd,
-) -> Result<Infallible, LaunchError> {
+) -> Result<!, LaunchError> {
     let confinement = Confinement::new(params, &exec.capabilities)?;
     for cgroup in &params.cgroups {
         crate::cgroup::join_running(cgroup, init).map_err(step("joining the container's cgroup"))?;

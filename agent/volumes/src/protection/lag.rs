@@ -1,7 +1,6 @@
 //! Measures how old a standby's copy gets.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use skep_proto::model::standby::Lag;
@@ -15,7 +14,7 @@ const HOLD: Duration = Duration::from_secs(300);
 const DAY: Duration = Duration::from_hours(24);
 
 /// `copies` has the moment at which the latest complete round was requested.
-pub async fn report(report: &Report, interval: Duration, mut copies: watch::Receiver<Option<Instant>>) -> Infallible {
+pub async fn report(report: &Report, interval: Duration, mut copies: watch::Receiver<Option<Instant>>) -> ! {
     let mut meter = Meter::default();
     loop {
         let copy = *copies.borrow_and_update();

@@ -1,7 +1,6 @@
 //! A standby: it fetches rounds and grants leases, until a failover fences it.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -130,7 +129,7 @@ impl Protector {
     }
 
     /// Does `work` until a failover begins or ends, or the volumes get another owner. Returns the new order.
-    async fn until_changed(&self, order: &StandbyOrder, work: impl Future<Output = Infallible>) -> StandbyOrder {
+    async fn until_changed(&self, order: &StandbyOrder, work: impl Future<Output = !>) -> StandbyOrder {
         tokio::select! {
             biased;
             next = self.next_order(order, |next| (next.fence, next.owner) != (order.fence, order.owner)) => next,
@@ -219,7 +218,7 @@ impl Protector {
         }
     }
 
-    async fn follow(&self, order: &StandbyOrder, grants: &Registration<'_>, rounds: &Rounds) -> Infallible {
+    async fn follow(&self, order: &StandbyOrder, grants: &Registration<'_>, rounds: &Rounds) -> ! {
         let Rounds { report, copied, succeed, hurry } = rounds;
         grants.update(|grantor| grantor.owner = order.owner.map(|owner| owner.node));
         // Broken connections and failed rounds since the last good round.
@@ -253,7 +252,7 @@ impl Protector {
                     }
                 }
             };
-            let Err::<Infallible, _>(error) = rounds.await;
+            let Err::<!, _>(error) = rounds.await;
             succeed.send_replace(false);
             let (count, first_pause, doublings) = match error {
                 TransferError::Connection(_) => (&mut failures[0], RECONNECT, 4),
@@ -279,7 +278,7 @@ impl Protector {
         }
     }
 
-    async fn take_over(&self, order: &StandbyOrder, epoch: u64, grants: &Registration<'_>) -> Infallible {
+    async fn take_over(&self, order: &StandbyOrder, epoch: u64, grants: &Registration<'_>) -> ! {
         let (name, last_grant) = (&order.volumes[0], grants.update(|grantor| grantor.owner = None));
         let report = Report::new(&self.describe, name, epoch);
         if !order.is_promoted {

@@ -63,7 +63,7 @@ fn datagrams_keep_their_order_when_queues_overflow() {
     assert_eq!(world.ping(0, inner(1, false), 1, 56), 1);
     let (arrived, sent) = flood(&world, 3);
     assert!(arrived.len() > 10_000, "{} of {sent}", arrived.len());
-    let late = arrived.windows(2).filter(|pair| pair[1] < pair[0]).count();
+    let late = arrived.array_windows().filter(|[one, next]| next < one).count();
     let mut once = arrived.clone();
     once.sort_unstable();
     once.dedup();

@@ -1,6 +1,5 @@
 //! `GET /live?at=ADDRESS&revision=N`: the pieces of a page that change, as server-sent events.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ pub async fn follow(
     };
     let messages = futures_util::stream::unfold(reader, |mut reader| async {
         let message = reader.next().await?;
-        Some((Ok::<_, Infallible>(message), reader))
+        Some((Ok::<_, !>(message), reader))
     });
     events(Body::from_stream(messages))
 }

@@ -1,7 +1,6 @@
 //! `GET /logs/SERVICE?q=TEXT`: log lines of all tasks of a service as server-sent events, new ones included.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -76,7 +75,7 @@ pub async fn follow(
         // A comment where nothing matched, so that the connection is not silent for long.
         let json = serde_json::to_string(&lines).unwrap_or_default();
         let text = if lines.is_empty() { ": \n\n".to_owned() } else { format!("data: {json}\n\n") };
-        Ok::<_, Infallible>(Bytes::from(text))
+        Ok::<_, !>(Bytes::from(text))
     });
     events(Body::from_stream(messages))
 }

@@ -2,7 +2,6 @@
 //! through every proxy that does not hold answers back.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -140,7 +139,7 @@ pub async fn open(
     let guard = Guard(app.shared.terminals.clone(), secret.clone());
     let body = output.map(move |piece| {
         let _open = (&guard, &permit);
-        Ok::<_, Infallible>(piece.map_or_else(|error| format!("\r\nskep: {error}\r\n").into(), |piece| piece.bytes))
+        Ok::<_, !>(piece.map_or_else(|error| format!("\r\nskep: {error}\r\n").into(), |piece| piece.bytes))
     });
     let mut response = Response::new(Body::from_stream(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

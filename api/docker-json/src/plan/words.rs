@@ -59,9 +59,7 @@ pub(super) fn word(field: &Field, may_be_pod: bool) -> String {
 /// The port, secret or config that a field belongs to: its name, the length of its path, and a field that each has.
 pub(super) fn item(path: &[String]) -> Option<(String, usize, &'static str)> {
     match Vec::from_iter(path.iter().map(String::as_str))[..] {
-        ["EndpointSpec", "Ports", port, _, ..] => {
-            Some((format!("port {}", port.strip_prefix("0:").unwrap_or(port)), 3, "TargetPort"))
-        }
+        ["EndpointSpec", "Ports", port, _, ..] => Some((format!("port {}", port.trim_prefix("0:")), 3, "TargetPort")),
         ["TaskTemplate", "ContainerSpec", "Secrets", name, _, ..] => Some((format!("secret {name}"), 4, "SecretName")),
         ["TaskTemplate", "ContainerSpec", "Configs", name, _, ..] => Some((format!("config {name}"), 4, "ConfigName")),
         _ => None,

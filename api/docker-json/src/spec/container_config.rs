@@ -231,7 +231,7 @@ fn stop_grace(seconds: i64) -> Duration {
 /// # Errors
 /// 400 with Docker's message.
 pub fn container_name(name: &str) -> Result<(), RequestError> {
-    let bare = name.strip_prefix('/').unwrap_or(name);
+    let bare = name.trim_prefix('/');
     let ok = bare.len() > 1
         && bare.starts_with(|c: char| c.is_ascii_alphanumeric())
         && bare.chars().all(|c| c.is_ascii_alphanumeric() || ['_', '.', '-'].contains(&c));

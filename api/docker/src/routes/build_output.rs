@@ -114,7 +114,7 @@ fn classic_text(error: &BuildError) -> String {
 }
 
 fn short(id: &str) -> &str {
-    let id = id.strip_prefix("sha256:").unwrap_or(id);
+    let id = id.trim_prefix("sha256:");
     &id[..id.len().min(12)]
 }
 

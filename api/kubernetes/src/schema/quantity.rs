@@ -52,8 +52,7 @@ fn read(value: &Value) -> Option<(i128, Format)> {
         Value::Number(number) => number.to_string(),
         _ => return None,
     };
-    let (sign, unsigned) =
-        text.strip_prefix('-').map_or((1, text.strip_prefix('+').unwrap_or(&text)), |rest| (-1, rest));
+    let (sign, unsigned) = text.strip_prefix('-').map_or((1, text.trim_prefix('+')), |rest| (-1, rest));
     let (digits, suffix) =
         unsigned.split_at(unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len()));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));

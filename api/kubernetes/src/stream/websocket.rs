@@ -1,6 +1,5 @@
 //! Channels in a WebSocket: the first byte of each message is the channel's number.
 
-use std::convert::Infallible;
 use std::future::ready;
 
 use axum::body::{Body, Bytes};
@@ -57,11 +56,7 @@ pub async fn run(socket: Socket, process: Process, has_status: bool) {
 
 /// Sends `messages` and a close frame, and passes the client's messages to `received` until it closes too. Neither
 /// direction waits for the other.
-pub async fn exchange(
-    socket: Socket,
-    messages: impl Stream<Item = Message>,
-    received: impl Sink<Bytes, Error = Infallible>,
-) {
+pub async fn exchange(socket: Socket, messages: impl Stream<Item = Message>, received: impl Sink<Bytes, Error = !>) {
     let (mut to_client, mut from_client) = socket.split();
     let linger = Linger::default();
     let sending = async {

@@ -109,7 +109,7 @@ pub async fn watch(
     watcher.shared.history.keep_for(&watcher.kind, &state);
     let seconds = seconds.map_or(MAX_WATCH, Duration::from_secs).min(MAX_WATCH);
     let lines = first.chain(watcher.follow(Joined { state, steps }, Instant::now() + seconds));
-    let mut response = Response::new(Body::from_stream(lines.map(Ok::<_, std::convert::Infallible>)));
+    let mut response = Response::new(Body::from_stream(lines.map(Ok::<_, !>)));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json;stream=watch"));
     Ok(response)
 }

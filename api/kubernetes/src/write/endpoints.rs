@@ -40,7 +40,7 @@ pub fn admit(world: &World, kind: &Kind, old: Option<&Value>, object: &Value) ->
     if !causes.0.is_empty() {
         return Err(Refusal::invalid(kind, &name, &causes.0));
     }
-    if slices.windows(2).any(|pair| pair[0].ports != pair[1].ports) {
+    if slices.array_windows().any(|[one, next]| one.ports != next.ports) {
         warnings.insert("the Service's address leads only to the largest group of addresses with the same ports");
     }
     let service = object["metadata"]["labels"][SERVICE_NAME].as_str().unwrap_or(&name);

@@ -16,7 +16,7 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// Reads variables into `into`; later lines win. References use `outer` first, then the variables read before. A name
 /// without a value is read only if `outer` has it.
 pub fn read(file: FileId, text: &str, outer: &Variables, into: &mut Variables, problems: &mut Problems) {
-    let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let mut rest = text.trim_prefix('\u{feff}');
     let mut line = 1;
     while !rest.is_empty() {
         let before = rest.len();
@@ -31,7 +31,7 @@ pub fn read(file: FileId, text: &str, outer: &Variables, into: &mut Variables, p
 
 /// The lines of a file that set these variables.
 pub fn only(text: &str, is_wanted: impl Fn(&str) -> bool) -> String {
-    let (mut rest, mut kept) = (text.strip_prefix('\u{feff}').unwrap_or(text).trim_start(), String::new());
+    let (mut rest, mut kept) = (text.trim_prefix('\u{feff}').trim_start(), String::new());
     while !rest.is_empty() {
         let mut found = Variables::new();
         let length = one(rest, SourceLocation::default(), &Variables::new(), &mut found, &mut Problems::new());

@@ -127,7 +127,7 @@ impl<'a> Files<'a> {
 /// But people mean `mode: 600` as octal, so that reading counts if the owner can read, and nobody can do more.
 fn mode(node: &Node, problems: &mut Problems) -> u32 {
     let written = text(node, "mode", problems);
-    let digits = written.strip_prefix("0o").unwrap_or(&written);
+    let digits = written.trim_prefix("0o");
     let is_bare = !written.starts_with('0') && !matches!(node.value, crate::yaml::Value::Scalar { quoted: true, .. });
     let is_usual = |mode: &u32| mode & 0o400 != 0 && ((mode >> 3) | mode) & 7 & !(mode >> 6) == 0;
     let octal = u32::from_str_radix(digits, 8).ok();

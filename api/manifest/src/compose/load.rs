@@ -444,7 +444,7 @@ impl<'a> Loader<'a> {
             return own;
         }
         // The main tree is already interpolated; other files are not.
-        let is_read = file.as_os_str().is_empty();
+        let is_read = file.is_empty();
         let found = if is_read { found } else { Interpolation::new(variables).tree(&found, self.problems) };
         let base = self.service(&tree, &found, &directory, &file, variables, seen);
         let base = paths::of_service(&base, &self.base(&directory));

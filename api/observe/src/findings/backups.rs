@@ -218,7 +218,7 @@ fn longest_interval(times: &Times) -> Option<Duration> {
         has(times.months, *month) && if times.either_day { of_month || of_week } else { of_month && of_week }
     });
     let days = Vec::from_iter(due.map(|(number, _)| number));
-    let longest = |all: &[u64]| all.windows(2).map(|pair| pair[1] - pair[0]).max();
+    let longest = |all: &[u64]| all.array_windows().map(|[one, next]| next - one).max();
     let overnight = longest(&days)? * 24 * 60 + minutes.first()? - minutes.last()?;
     Some(Duration::from_secs(60 * overnight.max(longest(&minutes).unwrap_or(0))))
 }

@@ -124,7 +124,7 @@ fn has_small_header(file: &[u8]) -> bool {
 /// Any white space between the markers is skipped, since editors and YAML change line ends and indentation.
 fn unarmored(content: &[u8]) -> Option<Vec<u8>> {
     let whole = text(content)?;
-    let text = whole.strip_prefix(BEGIN)?.strip_suffix(END)?;
+    let text = whole.strip_circumfix(BEGIN, END)?;
     BASE64_STANDARD.decode(text.split_ascii_whitespace().collect::<String>()).ok()
 }
 

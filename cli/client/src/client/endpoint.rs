@@ -74,7 +74,7 @@ impl Endpoint {
     /// When it is no such address.
     pub fn tcp(text: &str, tls: Option<Arc<ClientConfig>>) -> anyhow::Result<Self> {
         let wrong = || format!("{text} is not an address: write tcp://HOST:PORT");
-        let address = text.strip_prefix("tcp://").unwrap_or(text).trim_end_matches('/');
+        let address = text.trim_prefix("tcp://").trim_end_matches('/');
         let (host, rest) = match address.strip_prefix('[') {
             Some(rest) => rest.split_once(']').with_context(wrong)?,
             None => address.split_at(address.find(':').unwrap_or(address.len())),
@@ -99,7 +99,7 @@ impl Endpoint {
     /// # Errors
     /// When it is no such address.
     pub fn ssh(text: &str, program: &str) -> anyhow::Result<Self> {
-        let address = text.strip_prefix("ssh://").unwrap_or(text);
+        let address = text.trim_prefix("ssh://");
         let (destination, socket) = address.split_at(address.find('/').unwrap_or(address.len()));
         let host = (socket.len() > 1).then(|| format!("--host=unix://{socket}"));
         let words = [program.to_owned()].into_iter().chain(host).chain(["system".into(), "dial-stdio".into()]);

@@ -28,13 +28,13 @@ impl FromStr for Destination {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let wrong = || format!("{text:?} is no destination for ssh: write HOST, USER@HOST or USER@HOST:PORT");
-        let rest = text.strip_prefix("ssh://").unwrap_or(text);
+        let rest = text.trim_prefix("ssh://");
         let (user, rest) = rest.rsplit_once('@').map_or((None, rest), |(user, rest)| (Some(user), rest));
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, Some(port)),
             _ => (rest, None),
         };
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let host = host.strip_circumfix('[', ']').unwrap_or(host);
         // ssh passes both to the shell of a ProxyCommand.
         let is_plain = |word: &str, more: &str| {
             let fits = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c) || more.contains(c);

@@ -359,7 +359,7 @@ pub enum DecodeError {
     #[error("the log entry has format {found}, this release reads up to {FORMAT}: upgrade this manager")]
     Format { found: u8 },
     #[error("the log entry cannot be decoded")]
-    Malformed(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, std::convert::Infallible>),
+    Malformed(#[from] postcard::DeserializerError<postcard::UnexpectedEnd, !>),
 }
 
 impl Entry {

@@ -88,7 +88,7 @@ pub fn conclude(
 /// # Errors
 /// A text that says what to do.
 pub fn adopt(state: &State, host: &str) -> Result<HostRecords, String> {
-    if !is_name(host.strip_prefix("*.").unwrap_or(host)) || state.gateway().records_zone(host).is_none() {
+    if !is_name(host.trim_prefix("*.")) || state.gateway().records_zone(host).is_none() {
         return Err(format!(
             "the cluster keeps no records of {host}: see skep gateway update --dns-records --dns-zone"
         ));

@@ -51,7 +51,7 @@ impl Folder {
         let path = path.into();
         match std::fs::DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => {
-                if let Some(parent) = path.parent().filter(|p| !p.as_os_str().is_empty()) {
+                if let Some(parent) = path.parent().filter(|p| !p.is_empty()) {
                     File::open(parent)?.sync_all()?;
                 }
             }

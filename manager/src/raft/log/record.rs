@@ -8,8 +8,6 @@
 //! batch. `length` is the number of bytes of the records. The checksum covers sequence, length and records. `sequence`
 //! increases by one with each batch, over all segments, so that a missing segment is detected.
 
-use std::convert::Infallible;
-
 use super::super::seal::{OpenError, Sealer};
 use super::super::types::{Entry, EntryPayload, LogId, Membership, Payload, Vote, log_id};
 
@@ -35,7 +33,7 @@ pub enum DecodeError {
     #[error("log entry {index} cannot be opened: {source}")]
     Sealed { index: u64, source: OpenError },
     #[error("the membership in log entry {index} cannot be read: {source}")]
-    Membership { index: u64, source: postcard::DeserializerError<postcard::UnexpectedEnd, Infallible> },
+    Membership { index: u64, source: postcard::DeserializerError<postcard::UnexpectedEnd, !> },
 }
 
 #[derive(Debug, Clone, PartialEq)]

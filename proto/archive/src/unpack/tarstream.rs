@@ -345,7 +345,7 @@ impl<R: Read> TarStream<R> {
                 }
             };
         }
-        let pieces = records.numbers.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect();
+        let pieces = records.numbers.as_chunks().0.iter().map(|&[offset, length]| (offset, length)).collect();
         Map::new(pieces, records.size, *size).map_err(|e| self.broken(&e))
     }
 

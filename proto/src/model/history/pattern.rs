@@ -45,8 +45,8 @@ impl Pattern {
 
     /// The end of the line is not part of it.
     pub fn matches(&self, line: &[u8]) -> bool {
-        let line = line.strip_suffix(b"\n").unwrap_or(line);
-        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let line = line.trim_suffix(b"\n");
+        let line = line.trim_suffix(b"\r");
         self.regex.is_match(line)
             || matches!(ESCAPES.replace_all(line, b""), Cow::Owned(shown) if self.regex.is_match(&shown))
     }

@@ -113,7 +113,7 @@ fn read_one(text: &str, options: &[(&str, &str)]) -> Result<Route, RouteFault> {
 
 /// In lower case and without a final dot; empty for all hosts.
 pub fn read_host(text: &str) -> Option<String> {
-    let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let host = text.trim_suffix('.').to_ascii_lowercase();
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
@@ -123,7 +123,7 @@ pub fn read_host(text: &str) -> Option<String> {
     if matches!(&*host, "" | "*") {
         return Some(String::new());
     }
-    (host.len() <= 253 && host.strip_prefix("*.").unwrap_or(&host).split('.').all(is_label)).then_some(host)
+    (host.len() <= 253 && host.trim_prefix("*.").split('.').all(is_label)).then_some(host)
 }
 
 fn automatic(host: &str) -> Tls {

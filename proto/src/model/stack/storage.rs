@@ -241,7 +241,7 @@ pub fn without_generation(volume: &str) -> &str {
 
 /// Whether the source of a mount is the volume, in any slot.
 pub fn is_name_of(source: &str, volume: &str) -> bool {
-    let slot = source.split_once(SLOT).and_then(|(before, after)| volume.strip_prefix(before)?.strip_suffix(after));
+    let slot = source.split_once(SLOT).and_then(|(before, after)| volume.strip_circumfix(before, after));
     let of_member = || {
         let ordinal: u32 = volume.strip_prefix(source.split_once(ORDINAL)?.0)?.split('.').next()?.parse().ok()?;
         expand_text(source, &TaskContext::of_slot("", ordinal.checked_add(1)?)).ok()

@@ -93,12 +93,12 @@ fn run(text: &str) -> Option<(usize, ContainerRun)> {
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
-    text.strip_prefix(start)?.strip_suffix(end)
+    text.strip_circumfix(start, end)
 }
 
 fn of_exit(text: &str) -> Option<Reason> {
     const OUT_OF_MEMORY: &str = "OOMKilled";
-    let detail_of = |rest: &str| rest.strip_prefix(": ").unwrap_or(rest).to_owned();
+    let detail_of = |rest: &str| rest.trim_prefix(": ").to_owned();
     if let Some(detail) = text.strip_prefix("task: unhealthy container").map(detail_of) {
         return Some(Reason::Unhealthy { is_out_of_memory: detail == OUT_OF_MEMORY, detail });
     }

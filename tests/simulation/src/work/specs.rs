@@ -186,7 +186,7 @@ pub fn deployment(name: &str, generation: u64, rng: &mut StdRng) -> serde_json::
 
 /// The name of the StatefulSet of a service.
 pub fn stateful_set_of(service: &str) -> Option<&'static str> {
-    STATEFUL_SETS.into_iter().find(|name| service.strip_prefix("default_").unwrap_or(service) == *name)
+    STATEFUL_SETS.into_iter().find(|name| service.trim_prefix("default_") == *name)
 }
 
 pub fn stateful_set(name: &str, generation: u64, rng: &mut StdRng) -> serde_json::Value {

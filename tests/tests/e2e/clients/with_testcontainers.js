@@ -31,12 +31,11 @@ const { GenericContainer, Network, Wait } = require("testcontainers");
   await box.stop();
   await network.stop();
 
-  const folder = fs.mkdtempSync(path.join(os.tmpdir(), "skep-"));
-  fs.writeFileSync(path.join(folder, "Dockerfile"), "FROM busybox:test\nRUN echo built >/built\nCMD cat /built; sleep 1000\n");
-  const image = await GenericContainer.fromDockerfile(folder).build();
+  using folder = fs.mkdtempDisposableSync(path.join(os.tmpdir(), "skep-"));
+  fs.writeFileSync(path.join(folder.path, "Dockerfile"), "FROM busybox:test\nRUN echo built >/built\nCMD cat /built; sleep 1000\n");
+  const image = await GenericContainer.fromDockerfile(folder.path).build();
   const built = await image.withWaitStrategy(Wait.forLogMessage("built")).start();
   await built.stop();
-  fs.rmSync(folder, { recursive: true });
 })().catch((error) => {
   console.error(error);
   process.exit(1);

@@ -4,7 +4,6 @@
 //! memory file systems and its secrets. For one that does not run, the overlay and the volumes are mounted in a namespace
 //! that nothing else sees.
 
-use std::convert::Infallible;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -42,7 +41,7 @@ pub struct View {
     is_revoked: AtomicBool,
     _namespace: MountNamespace,
     /// Dropped last: see [`Views::close`].
-    _open: mpsc::Sender<Infallible>,
+    _open: mpsc::Sender<!>,
 }
 
 impl View {
@@ -57,7 +56,7 @@ impl View {
 
 /// The latest view of a container, which all its clients share.
 #[derive(Debug, Default)]
-pub struct Views(Mutex<Option<(Weak<View>, mpsc::Receiver<Infallible>)>>);
+pub struct Views(Mutex<Option<(Weak<View>, mpsc::Receiver<!>)>>);
 
 impl Views {
     /// An open view of this run.
@@ -139,7 +138,7 @@ impl Views {
         Ok(view)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(Weak<View>, mpsc::Receiver<Infallible>)>> {
+    fn lock(&self) -> MutexGuard<'_, Option<(Weak<View>, mpsc::Receiver<!>)>> {
         // Replaced as a whole.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

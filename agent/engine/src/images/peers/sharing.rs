@@ -85,7 +85,7 @@ impl Sharing {
     fn check(&self, ticket: &str, digest: &Digest) -> Result<(), ImageError> {
         let tickets = lock(&self.tickets);
         let is_valid = tickets.get(ticket).is_some_and(|t| t.until > Instant::now() && t.content.contains(digest));
-        is_valid.then_some(()).ok_or_else(|| ImageError::AccessDenied(format!("no ticket for {digest}")))
+        is_valid.ok_or_else(|| ImageError::AccessDenied(format!("no ticket for {digest}")))
     }
 
     /// Shows a download to other nodes while it runs.

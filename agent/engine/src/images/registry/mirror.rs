@@ -35,7 +35,7 @@ impl FromStr for Mirror {
         let Some((scheme @ ("http" | "https"), rest)) = text.split_once("://") else {
             return Err(MirrorError::Scheme { text: text.to_owned() });
         };
-        let host = rest.strip_suffix('/').unwrap_or(rest);
+        let host = rest.trim_suffix('/');
         if host.contains(['/', '?', '#']) {
             return Err(MirrorError::Path { text: text.to_owned() });
         }

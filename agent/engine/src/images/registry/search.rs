@@ -37,14 +37,7 @@ impl Registries {
         if registry == DEFAULT_REGISTRY {
             let index = self.index.parse().expect("the address of the index is a URL");
             let http = Http::new(None, true, &caller.user_agent).await?;
-            return search_index(
-                &http,
-                &index,
-                text.strip_prefix("library/").unwrap_or(text),
-                limit,
-                &Credentials::Anonymous,
-            )
-            .await;
+            return search_index(&http, &index, text.trim_prefix("library/"), limit, &Credentials::Anonymous).await;
         }
         // Checks the host as for a pull.
         format!("{registry}/a").parse::<Reference>()?;

@@ -1,6 +1,5 @@
 //! Against a mock that follows Cloudflare's API documentation. Nothing here has run against Cloudflare itself.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use hyper::body::Incoming;
@@ -13,7 +12,7 @@ const ZONE: &str = "023e105f4ecef8ad9ca31a8372d0c353";
 
 type Records = Arc<Mutex<Vec<Value>>>;
 
-async fn answer(records: Records, request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+async fn answer(records: Records, request: Request<Incoming>) -> Result<Response<String>, !> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let failure = |status: u16, code: u32, message: &str| {

@@ -1,6 +1,5 @@
 //! The container's first process, from its fork to its program.
 
-use std::convert::Infallible;
 use std::fs;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -30,7 +29,7 @@ pub fn run(
     streams: Option<ChildEnds>,
     empty_mounts: Option<OwnedFd>,
     shim: &OwnedFd,
-) -> Result<Infallible, String> {
+) -> Result<!, String> {
     sys::reset_signals();
     end_with_shim();
     let exec = as_exec(&spec.process, params)?;

@@ -202,7 +202,7 @@ fn mount_point(root: &OwnedFd, proc: Option<&OwnedFd>, detached: &Detached<'_>) 
     let destination = &config.destination;
     if !is_bind && matches!(config.kind.as_str(), "proc" | "sysfs") {
         // Through a link it could be in a volume, where another container can move it (CVE-2019-19921).
-        let found = statat(root, destination.strip_prefix("/").unwrap_or(destination), AtFlags::SYMLINK_NOFOLLOW);
+        let found = statat(root, destination.trim_prefix("/"), AtFlags::SYMLINK_NOFOLLOW);
         if found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode) != FileType::Directory) {
             return Err(io::Error::other("it must be mounted on an ordinary directory"));
         }

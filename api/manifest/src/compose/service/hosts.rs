@@ -32,7 +32,7 @@ pub fn read(node: &Node, problems: &mut Problems) -> Vec<String> {
     }
     let line = |(name, written, location): (String, String, SourceLocation)| {
         // `/etc/hosts` does not allow brackets around IPv6 addresses.
-        let bare = written.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(&written).trim();
+        let bare = written.strip_circumfix('[', ']').unwrap_or(&written).trim();
         if bare != HOST_GATEWAY && bare.parse::<IpAddr>().is_err() {
             problems.add(
                 location,

@@ -111,7 +111,7 @@ fn protocol(text: &str) -> Option<Protocol> {
 
 /// `None` for all addresses, of both IP versions.
 fn address(written: &str) -> Result<Option<IpAddr>, String> {
-    let bare = written.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(written);
+    let bare = written.strip_circumfix('[', ']').unwrap_or(written);
     match bare.parse::<IpAddr>().map(|address| address.to_canonical()) {
         Ok(address) if address.is_multicast() => Err(format!("{address} is no address of a node")),
         Ok(address) => Ok(Some(address).filter(|address| !address.is_unspecified())),

@@ -96,7 +96,7 @@ fn long_form(node: &Node, label: &str, files: &mut Files<'_>, problems: &mut Pro
     let pairs = pairs.take_while(|(host, path)| problems.spend(host.len() + path.len(), node.location));
     let routes = pairs.map(|(host, path)| match path {
         "" => host.to_owned(),
-        _ => format!("{}/{}", host.trim_end(), path.strip_prefix('/').unwrap_or(path)),
+        _ => format!("{}/{}", host.trim_end(), path.trim_prefix('/')),
     });
     labels.insert(label.to_owned(), Vec::from_iter(routes).join(","));
     labels

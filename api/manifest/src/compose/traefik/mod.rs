@@ -161,7 +161,7 @@ impl Entry {
             None => backends.values().next().filter(|_| backends.len() == 1),
         };
         for (option, value) in backend.into_iter().flatten() {
-            match option.strip_prefix("loadbalancer.").unwrap_or(option) {
+            match option.trim_prefix("loadbalancer.") {
                 "server.port" => entry.set("port", value.parse::<u16>().ok()?),
                 "server.scheme" => entry.set("protocol", *value),
                 "passhostheader" if is_true(value) => {}

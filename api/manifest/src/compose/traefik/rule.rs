@@ -10,7 +10,7 @@ pub struct Rule<'a> {
 pub fn parse(text: &str) -> Option<Rule<'_>> {
     let mut rule = Rule::default();
     for part in text.split("&&").map(str::trim) {
-        let grouped = part.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+        let grouped = part.strip_circumfix('(', ')');
         // `&&` binds more closely than `||`.
         if grouped.is_none() && part.contains("||") && text.contains("&&") {
             return None;
@@ -31,7 +31,7 @@ pub fn parse(text: &str) -> Option<Rule<'_>> {
 /// Reads ``Name(`value`, …)``.
 fn matcher(text: &str) -> Option<(&str, Vec<&str>)> {
     let (name, arguments) = text.trim().strip_suffix(')')?.split_once('(')?;
-    let values = arguments.split(',').map(|one| one.trim().strip_prefix(['`', '"'])?.strip_suffix(['`', '"']));
+    let values = arguments.split(',').map(|one| one.trim().strip_circumfix(['`', '"'], ['`', '"']));
     let is_plain = |value: &&str| !value.is_empty() && !value.contains(['`', '"', '{', '(', ')']);
     Some((name, values.map(|value| value.filter(is_plain)).collect::<Option<_>>()?))
 }

@@ -241,7 +241,7 @@ fn security(container: &ContainerSpec) -> Value {
     }
     for (key, names) in [("add", &container.cap_add), ("drop", &container.cap_drop)] {
         if !names.is_empty() {
-            let plain = |name: &String| json!(name.strip_prefix("CAP_").unwrap_or(name));
+            let plain = |name: &String| json!(name.trim_prefix("CAP_"));
             out["capabilities"][key] = names.iter().map(plain).collect();
         }
     }

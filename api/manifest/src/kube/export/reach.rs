@@ -68,7 +68,7 @@ impl Services {
                 own.governing = Some(governing.to_owned());
                 continue;
             }
-            let name = alias.strip_suffix(OF_EACH_TASK).unwrap_or(alias);
+            let name = alias.trim_suffix(OF_EACH_TASK);
             let is_short = origin.is_docker || !name.contains('.');
             if is_short && !name.contains("{{") && !wanted.iter().any(|(known, _)| known == name) {
                 wanted.push((name.to_owned(), name.len() < alias.len()));

@@ -149,7 +149,7 @@ impl Options {
     pub fn prefix<'a>(&self, path: &'a str) -> Option<(&'a str, bool)> {
         let endings: &[&str] = match self.rewrite.as_deref() {
             None if self.is_regex => &["(/|$)(.*)", "/?(.*)", "/(.*)", "/.*", ""],
-            None => return Some((path.strip_suffix("/*").unwrap_or(path), false)),
+            None => return Some((path.trim_suffix("/*"), false)),
             Some("/$2") => &["(/|$)(.*)"],
             Some("/$1") => &["/?(.*)", "/(.*)"],
             // Charts still have this from before ingress-nginx 0.22, where it changed nothing.

@@ -100,8 +100,7 @@ pub fn service_in(url: &str) -> Option<(&str, &str, &str)> {
     let (_, rest) = url.split_once("://")?;
     let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let host = authority.split(':').next()?.trim_end_matches('.');
-    let (name, namespace) =
-        host.strip_suffix(".cluster.local").unwrap_or(host).strip_suffix(".svc")?.split_once('.')?;
+    let (name, namespace) = host.trim_suffix(".cluster.local").strip_suffix(".svc")?.split_once('.')?;
     Some((name, namespace, if target.is_empty() { "/" } else { target }))
 }
 
@@ -120,7 +119,7 @@ fn rates<'a>(number: &dyn Fn(&str) -> &'a str) -> Option<String> {
 /// The headers of a snippet, if each of its lines sets one to a text without variables or escapes.
 fn headers_of(snippet: &str) -> Option<String> {
     let header = |line: &str| {
-        let quoted = line.strip_prefix("more_set_headers")?.strip_suffix(';')?.trim();
+        let quoted = line.strip_circumfix("more_set_headers", ';')?.trim();
         let quote = quoted.chars().next().filter(|first| ['"', '\''].contains(first))?;
         quoted[1..].strip_suffix(quote).filter(|text| !text.contains([quote, '$', '\\'])).map(str::to_owned)
     };

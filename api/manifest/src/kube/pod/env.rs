@@ -189,7 +189,7 @@ pub fn field_of(node: &Node, context: &Context<'_>, problems: &mut Problems) -> 
             _ => unknown_key(field, "fieldRef", &["fieldPath"], problems),
         }
     }
-    let in_brackets = |prefix: &str| path.strip_prefix(prefix)?.strip_suffix("']");
+    let in_brackets = |prefix: &str| path.strip_circumfix(prefix, "']");
     let key = in_brackets("metadata.labels['")
         .or(in_brackets("metadata.annotations['").filter(|key| *key == COMPLETION_INDEX));
     if let Some(added) = key.and_then(|key| context.added_labels.get(key)) {

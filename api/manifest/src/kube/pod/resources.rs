@@ -29,7 +29,7 @@ pub const PLAIN_DOMAIN: &str = "skep/";
 
 /// The kind of generic resource for an extended resource. Kinds have no slashes.
 fn kind_of(name: &str) -> String {
-    name.strip_prefix(PLAIN_DOMAIN).unwrap_or(name).replace('/', "-")
+    name.trim_prefix(PLAIN_DOMAIN).replace('/', "-")
 }
 
 /// Reads `resources` as (requests, limits). Missing requests equal the limits, except with Docker's defaults.

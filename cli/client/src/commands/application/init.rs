@@ -76,7 +76,7 @@ fn exposed(dockerfile: &str) -> Option<u16> {
     dockerfile.lines().rev().find_map(|line| {
         let mut words = line.split_whitespace();
         words.next().filter(|word| word.eq_ignore_ascii_case("EXPOSE"))?;
-        words.find_map(|word| word.strip_suffix("/tcp").unwrap_or(word).parse().ok())
+        words.find_map(|word| word.trim_suffix("/tcp").parse().ok())
     })
 }
 

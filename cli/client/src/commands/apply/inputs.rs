@@ -408,7 +408,7 @@ fn expand(given: &Path) -> anyhow::Result<Vec<PathBuf>> {
     }
     let directory = match (given.is_dir(), is_pattern) {
         (true, _) => given,
-        (false, true) => given.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new(".")),
+        (false, true) => given.parent().filter(|p| !p.is_empty()).unwrap_or(Path::new(".")),
         // Reading it reports that it does not exist.
         (false, false) => return Ok(vec![given.to_owned()]),
     };

@@ -25,9 +25,7 @@ impl Cors {
 
     pub fn allows(&self, origin: &str) -> bool {
         let matches = |allowed: &String| match allowed.split_once('*') {
-            Some((scheme, rest)) => {
-                origin.strip_prefix(scheme).and_then(|o| o.strip_suffix(rest)).is_some_and(is_label)
-            }
+            Some((scheme, rest)) => origin.strip_circumfix(scheme, rest).is_some_and(is_label),
             None => allowed == origin,
         };
         self.is_public() || self.origins.iter().any(matches)
@@ -42,13 +40,13 @@ pub fn origins(text: &str) -> Option<Vec<String>> {
 /// Browsers send neither a path nor the scheme's own port (RFC 6454 section 6.2).
 fn origin(text: &str) -> Option<String> {
     let text = text.trim().to_ascii_lowercase();
-    let (scheme, rest) = text.strip_suffix('/').unwrap_or(&text).split_once("://")?;
+    let (scheme, rest) = text.trim_suffix('/').split_once("://")?;
     let (host, port) = match rest.split_once(':') {
         Some((host, port)) => (host, Some(port.parse::<u16>().ok()?)),
         None => (rest, None),
     };
     let port = port.filter(|port| ![("http", 80), ("https", 443)].contains(&(scheme, *port)));
-    let is_valid = is_label(scheme) && host.strip_prefix("*.").unwrap_or(host).split('.').all(is_label);
+    let is_valid = is_label(scheme) && host.trim_prefix("*.").split('.').all(is_label);
     is_valid.then(|| format!("{scheme}://{host}{}", port.map(|port| format!(":{port}")).unwrap_or_default()))
 }
 

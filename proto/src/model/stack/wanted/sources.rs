@@ -86,7 +86,7 @@ impl Environment {
 
     /// The environment's own file in place of one with production's values: `db.env.staging` for `db.env`.
     pub fn file(&self, path: &str) -> String {
-        let plain = path.strip_suffix(".age").unwrap_or(path);
+        let plain = path.trim_suffix(".age");
         format!("{plain}.{}{}", self.suffix(), &path[plain.len()..])
     }
 }

@@ -77,9 +77,6 @@ fn git(folder: &Path, arguments: &[&str], path: &OsStr) -> Option<Vec<u8>> {
 fn parse(lines: &[u8]) -> impl Iterator<Item = (&[u8], Tracking)> {
     lines.split(|byte| *byte == 0).filter_map(|line| {
         let [tag, b' ', path @ ..] = line else { return None };
-        Some((
-            path.strip_suffix(b"/").unwrap_or(path),
-            if *tag == b'?' { Tracking::Untracked } else { Tracking::Tracked },
-        ))
+        Some((path.trim_suffix(b"/"), if *tag == b'?' { Tracking::Untracked } else { Tracking::Tracked }))
     })
 }

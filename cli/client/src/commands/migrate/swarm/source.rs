@@ -57,7 +57,7 @@ pub struct SourceNode {
 }
 
 async fn reach(address: &str) -> anyhow::Result<Client> {
-    let path = || Ok(Endpoint::Unix(address.strip_prefix("unix://").unwrap_or(address).into()));
+    let path = || Ok(Endpoint::Unix(address.trim_prefix("unix://").into()));
     connect(if address.starts_with("ssh://") { Endpoint::ssh(address, "docker") } else { path() }?).await
 }
 
