@@ -71,6 +71,19 @@ fn exchange(cases: &[Case]) -> (String, String) {
     (request, answer)
 }
 
+/// Whether both proxies must treat a combination alike, if they do so with each of its cases.
+fn is_comparable(cases: &[Case]) -> bool {
+    let has = |part: &str, text: &str| cases.iter().any(|case| case.part == part && case.text.contains(text));
+    // The row `http-1.0` (RFC 9112 section 6.1, RFC 9110 section 7.8).
+    let needs_more = has("body", "Transfer-Encoding") || has("header", "Upgrade");
+    let exceeds_version =
+        has("version", "1.0") && needs_more || has("status", "1.0") && has("content", "Transfer-Encoding");
+    // Traefik has a race. Once it has sent a body of known length, it may close the connection to the task while it
+    // still reads an answer that ends with that connection. Under load, its client then loses one answer in seventy.
+    let ends_with_connection = cases.iter().any(|case| case.part == "content" && case.text.starts_with('|'));
+    !(exceeds_version || ends_with_connection && has("body", "Content-Length"))
+}
+
 /// `has_body` is false for the answer to HEAD.
 async fn read(stream: &mut BufReader<TcpStream>, has_body: bool) -> Option<Message> {
     async fn line(stream: &mut BufReader<TcpStream>) -> Option<String> {
@@ -189,12 +202,7 @@ async fn the_gateway_differs_from_traefik_only_as_the_manual_says() {
     let mut draw = |of: &Vec<Case>| of.choose(&mut rng).copied().take_if(|_| rng.random_bool(0.6));
     let mut combinations: Vec<Vec<Case>> =
         (0..COMBINATIONS).map(|_| alike.values().filter_map(&mut draw).collect()).collect();
-    // The row `http-1.0` (RFC 9112 section 6.1, RFC 9110 section 7.8).
-    combinations.retain(|chosen| {
-        let has = |part: &str, text: &str| chosen.iter().any(|case| case.part == part && case.text.contains(text));
-        let needs_more = has("body", "Transfer-Encoding") || has("header", "Upgrade");
-        !(has("version", "1.0") && needs_more || has("status", "1.0") && has("content", "Transfer-Encoding"))
-    });
+    combinations.retain(|chosen| is_comparable(chosen));
     let mut faults = Vec::new();
     for chosen in cases.iter().map(|case| vec![*case]).chain(combinations) {
         let (ours, theirs) = (tasks.observe(node.ports[0], &chosen).await, tasks.observe(port, &chosen).await);
