@@ -234,10 +234,13 @@ impl Run<'_> {
         }
         let index = |world: &World| world.state.as_ref().map(|state| state.index());
         let (settled, lags) = (index(&self.world), convergence::lags(&self.world));
+        let without_codes = convergence::without_codes(&self.world);
         self.world.is_settled = true;
         self.pass(QUIET)?;
         self.world.is_settled = false;
-        let allowed = settled.map(|index| index + convergence::reports_of_lag(&lags, &convergence::lags(&self.world)));
+        let coded = without_codes.saturating_sub(convergence::without_codes(&self.world));
+        let aged = convergence::reports_of_lag(&lags, &convergence::lags(&self.world));
+        let allowed = settled.map(|index| index + coded + aged);
         let is_quiet = (index(&self.world) <= allowed).then_some(());
         check("a converged cluster writes nothing", is_quiet.context("the log has grown"))?;
         check(convergence::NAME, convergence::check(&self.world))

@@ -133,7 +133,8 @@ fn summary(state: &State) -> BTreeMap<String, String> {
     let documents = state
         .documents()
         .values()
-        .map(|one| (one.id.to_string(), format!("document {} v{}", one.path, one.meta.version.0)));
+        // The mark of a restore has the id of a node.
+        .map(|one| (format!("d{}", one.id), format!("document {} v{}", one.path, one.meta.version.0)));
     nodes.chain(services).chain(tasks).chain(volumes).chain(documents).collect()
 }
 

@@ -258,6 +258,13 @@ pub fn lags(world: &World) -> BTreeMap<u64, Lag> {
     nodes.flat_map(|node| &node.description.transfers).filter_map(|report| Some((report.epoch, report.lag?))).collect()
 }
 
+/// The pods whose status was stored before an upgrade brought codes. Its node may repeat it, which adds the code once.
+pub fn without_codes(world: &World) -> u64 {
+    let Some(state) = &world.state else { return 0 };
+    let pods = state.tasks().filter(|task| task.status.pod.is_some());
+    pods.filter_map(|task| state.report_status(state.reference(task.id)?, &task.status)).count() as u64
+}
+
 /// The writes that lead from one to the other. The copy of a lost volume keeps ageing, and reports each step.
 pub fn reports_of_lag(before: &BTreeMap<u64, Lag>, after: &BTreeMap<u64, Lag>) -> u64 {
     let changed = before.iter().filter_map(|(epoch, from)| Some((from, after.get(epoch).filter(|to| *to != from)?)));
