@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use skep_core::volumes::protection::restored;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Stored;
 use skep_proto::model::document::records::ApiSetting;
@@ -133,9 +132,9 @@ fn changes(state: &State, config: &Config) -> Result<(Vec<Change>, Vec<Dropped>)
 /// Adds the mark of a restore, in place of that of an earlier one.
 fn mark(state: &State, config: &Config) -> Vec<Vec<Change>> {
     let (id, path, content) = (DocumentId(config.node.0), restored_path(), ApiSetting {}.content());
-    let earlier = restored::mark(state).map(|earlier| Change::delete(&**earlier));
+    let earlier = state.restore_mark().map(|earlier| Change::delete(&**earlier));
     let new = Change::create(&Document { id, meta: Meta::default(), path, content });
-    let is_known = state.supports(Feature::Protection);
+    let is_known = state.supports(Feature::Documents);
     earlier.into_iter().chain([new]).filter(|_| is_known).map(|change| vec![change]).collect()
 }
 

@@ -82,7 +82,7 @@ impl Protect for Control {
     }
 
     async fn resume_backups(&self) -> Result<(), ControlError> {
-        self.change_latest(|state| Ok(restored::mark(state).map(|mark| Change::delete(&**mark)))).await
+        self.change_latest(|state| Ok(state.restore_mark().map(|mark| Change::delete(&**mark)))).await
     }
 
     async fn backups(&self, volume: Option<&str>, target: &str) -> Result<BackupList, ControlError> {

@@ -38,7 +38,7 @@ impl Control {
     async fn next_state_backup(&self) -> Option<Timestamp> {
         let (mut state, mut watch) = self.parts.store.view_and_watch();
         loop {
-            let next = settings(&state).filter(|_| restored::mark(&state).is_none()).and_then(|settings| {
+            let next = settings(&state).filter(|_| state.restore_mark().is_none()).and_then(|settings| {
                 backups::next_run(&settings.history, &backups::calendar(&settings.schedule, "").ok()??)
             });
             if next.is_some() {

@@ -103,7 +103,11 @@ pub fn explain_recovery(overview: &Overview, volume: &str, is_failover: bool) ->
     let (what, cause) = match (is_failover, has_record) {
         (true, _) => ("fails over to a standby", "The standby takes over when the old node can no longer write."),
         (false, true) => ("is being restored", "The task starts when the data is complete."),
-        (false, false) => ("is to be restored", "The restore begins when a node can take the task."),
+        (false, false) => (
+            "is to be restored",
+            "A restore begins when a node can take the task. After a restore of the managers, the task waits until \
+             each node has reported its volumes or is down.",
+        ),
     };
     let advice = vec![Advice::command("See the progress", "skep volume ls --cluster")];
     Diagnosis { short: format!("its volume {volume} {what}"), cause: cause.into(), advice }

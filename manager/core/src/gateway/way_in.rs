@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use skep_proto::model::Node;
-use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::{Kind, Stored, Unreadable};
 use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
@@ -16,8 +15,7 @@ use crate::store::State;
 /// drill, which must not take the clients of the original.
 pub fn is_active(state: &State) -> bool {
     let settings = state.cluster().and_then(|cluster| cluster.gateway.as_ref());
-    settings.is_some_and(|own| own.records.is_some() || own.floating.is_some())
-        && state.documents().named(&restored_path()).is_none()
+    settings.is_some_and(|own| own.records.is_some() || own.floating.is_some()) && state.restore_mark().is_none()
 }
 
 /// # Errors

@@ -1,7 +1,8 @@
 //! Finds where a task must run to reach its data.
 //!
 //! The record of a volume decides. Without a record, the reports of the nodes decide. A new volume that no node has
-//! reported yet is assumed to be where its task was placed.
+//! reported yet is assumed to be where its task was placed. After a restore of the managers, no volume counts as new
+//! until the nodes have reported.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -155,7 +156,7 @@ impl Locator {
         if !reported.is_empty() {
             return among(query, volume, reported.clone());
         }
-        if volume.labels.contains_key(RESTORE_FROM_LABEL) {
+        if volume.labels.contains_key(RESTORE_FROM_LABEL) || state.awaits_nodes() {
             return Location::Nowhere(Reason::VolumeRecovering { volume: volume.name, is_failover: false });
         }
         if volume.is_pinned

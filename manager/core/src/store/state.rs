@@ -8,14 +8,15 @@ use std::time::Duration;
 use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
 use skep_cluster::state::{DocumentChange, TasksRevision};
+use skep_proto::model::backup::restored_path;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
 use skep_proto::model::service::Protocol;
 use skep_proto::model::task::{NetworkAttachment, PodRestart};
 use skep_proto::model::{
-    Cluster, ClusterVolume, Config, Document, Meta, Network, Node, NodeId, Secret, Service, ServiceId, Task, TaskId,
-    Timestamp, Version,
+    Cluster, ClusterVolume, Config, Document, Meta, Network, Node, NodeId, NodeState, Secret, Service, ServiceId, Task,
+    TaskId, Timestamp, Version,
 };
 
 use super::addresses::Cursors;
@@ -210,6 +211,19 @@ impl State {
     /// Whether all managers support the feature.
     pub fn supports(&self, feature: Feature) -> bool {
         feature.is_in(self.cluster_version())
+    }
+
+    /// The document that marks a cluster whose managers were restored from a backup.
+    pub fn restore_mark(&self) -> Option<&Arc<Document>> {
+        self.documents().named(&restored_path())
+    }
+
+    /// Whether the managers were restored, and a node that the backup lists is silent, but not yet marked as down.
+    /// That node may have a newer copy of any volume, or a volume that the backup does not know.
+    pub fn awaits_nodes(&self) -> bool {
+        let Some(mark) = self.restore_mark() else { return false };
+        let mut listed = self.nodes().values().filter(|node| node.meta.created_at < mark.meta.created_at);
+        listed.any(|node| node.state == NodeState::Unknown)
     }
 
     /// The nodes in the Raft group.

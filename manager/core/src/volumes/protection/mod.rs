@@ -145,7 +145,7 @@ impl Planner for Protector {
                 state.documents().at(object.handle).is_none_or(|document| inheritance::depends_on(document))
                     && state.volumes().handles() > 0
             }
-            Kind::Node | Kind::Cluster if restored::mark(state).is_some() => true,
+            Kind::Node | Kind::Cluster if state.restore_mark().is_some() => true,
             kind => matches!(kind, Kind::Node | Kind::Cluster | Kind::ClusterVolume) && state.volumes().handles() > 0,
         });
         // A service may have lost its last protection label.
@@ -163,15 +163,15 @@ impl Planner for Protector {
 }
 
 fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration, leads_since: Timestamp) -> Plan {
+    let plan = Plan { groups: Vec::from_iter(restored::end_if_real(state)), ..Plan::default() };
     if !state.supports(Feature::Protection) {
-        return Plan::default();
+        return plan;
     }
-    let (epochs, plan, changed) = (Epochs::of(state), Plan::default(), BTreeSet::new());
-    let awaits_nodes = restored::awaits_nodes(state);
+    let (epochs, changed) = (Epochs::of(state), BTreeSet::new());
+    let awaits_nodes = state.awaits_nodes();
     let mut round =
         Round { state, now: env.now, leads_since, lease_wait, epochs, awaits_nodes, targets: None, changed, plan };
     adoption::adopt(&mut round);
-    restored::end_if_real(&mut round);
     // Standbys are placed only for whole stacks.
     if !awaits_nodes && inheritance::pass_on(&mut round) {
         return round.plan;
@@ -265,7 +265,7 @@ struct Round<'a> {
     leads_since: Timestamp,
     lease_wait: &'a dyn Fn(&str) -> Duration,
     epochs: Epochs,
-    /// See [`restored::awaits_nodes`].
+    /// See [`State::awaits_nodes`].
     awaits_nodes: bool,
     /// Built when a node has to be chosen.
     targets: Option<Targets<'a>>,

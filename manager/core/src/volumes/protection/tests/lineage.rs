@@ -30,6 +30,8 @@ fn restore(world: &mut World) {
     world.now = world.now.after(MINUTE);
     let (id, meta, path, content) = (DocumentId(7), Meta::default(), restored_path(), ApiSetting {}.content());
     world.apply(Change::create(&Document { id, meta, path, content }));
+    // The leader soon writes the record of a silent node again, which is no report of that node.
+    world.update_node(world.named("n3"), |node| node.message = "no heartbeat".into());
 }
 
 #[test]
@@ -98,11 +100,27 @@ fn restored_managers_decide_nothing_until_all_nodes_have_reported() {
 }
 
 #[test]
+fn after_a_restore_no_volume_starts_empty_while_a_silent_node_may_have_it() {
+    for has_it in [true, false] {
+        let (mut world, _) = database(SCHEDULE);
+        restore(&mut world);
+        ["n1", "n2"].into_iter().for_each(|node| world.set_state(node, NodeState::Ready));
+        let id = world.deploy("cache", 1, labelled("later", ""));
+        assert_eq!(world.waits(id), "the volume later is being restored");
+        if has_it {
+            world.create_volume(world.named("n3"), "later");
+        }
+        world.set_state("n3", if has_it { NodeState::Ready } else { NodeState::Down });
+        assert_eq!(world.homes(id), [if has_it { "n3" } else { "n2" }]);
+    }
+}
+
+#[test]
 fn a_drill_stays_paused() {
     let (mut world, _) = database(SCHEDULE);
     restore(&mut world);
     ["manager", "n1", "n2", "n3"].into_iter().for_each(|node| world.set_state(node, NodeState::Down));
     world.add_node("new", |_| {});
     world.pass(60 * MINUTE);
-    assert!(super::super::restored::mark(&world.view()).is_some());
+    assert!(world.view().restore_mark().is_some());
 }
