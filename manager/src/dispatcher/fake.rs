@@ -36,6 +36,7 @@ pub(crate) struct FakeView {
     pub(crate) tasks: BTreeMap<u32, TaskFacts>,
     pub(crate) specs: HashMap<SpecKey, Arc<AssignedSpec>>,
     pub(crate) files: BTreeMap<FileId, FileContent>,
+    pub(crate) is_restored: bool,
     /// The number of objects that were read from all versions.
     pub(crate) reads: Arc<std::sync::atomic::AtomicUsize>,
 }
@@ -59,6 +60,9 @@ impl ClusterView for FakeView {
     }
     fn supports(&self, _: Feature) -> bool {
         true
+    }
+    fn awaits_nodes(&self) -> bool {
+        self.is_restored
     }
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
         self.counted(self.nodes.get(&id).cloned())
@@ -182,6 +186,13 @@ impl FakeStore {
             let id = node.id;
             view.nodes.insert(id, Arc::new(node));
             Touched { nodes: vec![id], ..Touched::default() }
+        });
+    }
+
+    pub(crate) fn mark_as_restored(&self) {
+        self.entry(|view| {
+            view.is_restored = true;
+            Touched::default()
         });
     }
 

@@ -28,6 +28,8 @@ const HEARTBEAT_FAILURE: &str = "heartbeat failure";
 const DOUBTFUL: &str = "its heartbeats are missing, but it may not be lost";
 /// If a deadline is noticed so much too late, this manager itself did not run, and messages wait to be read.
 const STALL: Duration = Duration::from_millis(500);
+/// How long restored managers wait for a silent node. It may have data that their backup does not know.
+const AFTER_RESTORE: Duration = Duration::from_secs(60);
 /// Probes at a time. Further nodes count as not answering.
 const MAX_PROBES: usize = 128;
 /// How often a node that returns from an outage of many looks for the others.
@@ -57,11 +59,13 @@ impl Serving {
     pub(super) fn lead(&self) -> impl Future<Output = ()> + '_ {
         let (now, timeout) = (Instant::now(), self.timing.node_timeout(self.heartbeat()));
         let (mut silence, mut expected) = (Silence::new(self.timing.grace), Vec::new());
-        for node in self.store.view().nodes() {
+        let view = self.store.view();
+        let patience = if view.awaits_nodes() { AFTER_RESTORE } else { timeout / 2 };
+        for node in view.nodes() {
             // One without a name has just joined.
             let was_silent = node.state == NodeState::Unknown && !node.description.hostname.is_empty();
             if was_silent || node.host_answers() {
-                silence.deadlines.set(node.id, now + timeout / 2);
+                silence.deadlines.set(node.id, now + patience);
             } else if is_alive(&node) {
                 silence.deadlines.set(node.id, now + timeout);
                 expected.push(node.id);

@@ -1,6 +1,7 @@
 //! Findings about data that a task has written on a node, and that its successor runs without.
 //!
-//! A node that is cut off cannot report a new volume. The managers learn of it when the node returns.
+//! A node that is cut off cannot report a new volume. The managers learn of it when the node returns. Managers that
+//! were restored from a backup do not know the volumes and tasks that came after it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,20 +20,29 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     for record in overview.volumes.iter().filter(|record| record.epoch == 0 || !record.standbys.is_empty()) {
         record.users.iter().for_each(|user| of_slot.entry((&user.service, user.slot)).or_default().push(record));
     }
+    let mut holders: BTreeMap<&str, Vec<&NodeOverview>> = BTreeMap::new();
+    for node in overview.nodes.iter().filter(|node| node.is_ready()) {
+        let own = &node.node.description;
+        let with_data = own.volumes.iter().chain(&own.local_volumes).filter(|name| !own.is_volume_empty(name));
+        for name in with_data.filter(|name| !recorded.contains(&(name.as_str(), node.node.id))) {
+            holders.entry(name).or_default().push(node);
+        }
+    }
     let services = BTreeSet::from_iter(of_slot.keys().map(|(service, _)| *service));
     let users = overview.services.iter().filter(|one| services.contains(one.name()));
     let mut found = BTreeMap::new();
     for one in users.filter(|one| !one.service.spec.may_start_empty()) {
-        for task in one.tasks.iter().filter(|task| !is_live(task) && task.status.state != TaskState::Rejected) {
-            let Some(node) = task.node.and_then(|node| overview.node_of(node)).filter(|node| node.is_ready()) else {
-                continue;
-            };
-            let has_data =
-                |name| node.node.description.has_volume(name) && !node.node.description.is_volume_empty(name);
+        // An apply gives a volume one place. Any other copy counts, also one whose task the managers have never known.
+        let has_one_place = one.service.spec.storage.is_some();
+        for task in one.tasks.iter().filter(|task| task.status.state != TaskState::Rejected) {
             for record in of_slot.get(&(one.name(), task.slot)).into_iter().flatten() {
-                let is_known = recorded.contains(&(record.name(), node.node.id))
-                    || record.leftovers.iter().any(|left| left.node == node.node.id);
-                if !is_known && writes(task, record.name()) && has_data(record.name()) {
+                let is_left = |node: &&&NodeOverview| {
+                    let has_run_there = !is_live(task) && task.node == Some(node.node.id);
+                    (has_one_place || has_run_there) && record.leftovers.iter().all(|left| left.node != node.node.id)
+                };
+                if let Some(node) = holders.get(record.name()).into_iter().flatten().find(is_left)
+                    && writes(task, record.name())
+                {
                     found.entry(record.name()).or_insert_with(|| finding(one.name(), record, node));
                 }
             }
@@ -55,7 +65,7 @@ fn finding(service: &str, record: &ClusterVolume, earlier: &NodeOverview) -> Fin
         affected: vec![Object::Service(service.to_owned())],
         problem: format!("The service {service} uses the volume {name} on {present}, and has left data on {earlier}"),
         cause: format!(
-            "Its task was replaced while the managers had no record of the copy on {earlier}. skep never merges copies."
+            "Its task started while the managers had no record of the copy on {earlier}. skep never merges copies."
         ),
         advice: vec![
             Advice::text(&format!("Copy what you need from {earlier}, then remove the volume there")),
@@ -98,6 +108,19 @@ mod tests {
     #[test]
     fn data_that_a_node_reports_after_its_task_was_replaced_is_a_finding() {
         assert_eq!(problems(FOLLOW, |_, _| {}), ["The service db uses the volume data on m1, and has left data on w1"]);
+    }
+
+    #[test]
+    fn the_data_of_an_applied_service_is_a_finding_also_if_its_task_is_forgotten() {
+        fn forget(world: &mut Sample) {
+            world.tasks.retain(|task| task.status.state == TaskState::Running);
+        }
+        assert_eq!(problems(FOLLOW, |world, _| forget(world)).len(), 0);
+        let applied = problems(FOLLOW, |world, _| {
+            forget(world);
+            world.services[0].spec.storage = Some(Default::default());
+        });
+        assert_eq!(applied, ["The service db uses the volume data on m1, and has left data on w1"]);
     }
 
     #[test]

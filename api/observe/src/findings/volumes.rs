@@ -4,7 +4,7 @@ use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
 use skep_proto::model::status::{Filter, Rejections, VolumeProblem};
-use skep_proto::model::{Availability, ClusterVolume};
+use skep_proto::model::{Availability, ClusterVolume, NodeState};
 
 use super::backups::span;
 use super::placement::Diagnosis;
@@ -100,14 +100,21 @@ pub fn explain_host_paths(overview: &Overview, service: &ServiceOverview, cause:
 /// A task waits for a failover or a restore.
 pub fn explain_recovery(overview: &Overview, volume: &str, is_failover: bool) -> Diagnosis {
     let has_record = overview.volumes.iter().any(|record| record.name() == volume);
+    let silent = overview.nodes.iter().find(|node| node.node.state == NodeState::Unknown && !node.name().is_empty());
+    if let Some(node) = silent.filter(|_| overview.restored_at.is_some() && !has_record) {
+        let remove = format!("skep node rm --force {}", quote(node.name()));
+        return Diagnosis {
+            short: format!("its volume {volume} may be on node {}, which has not reported yet", node.name()),
+            cause:
+                "The managers were restored from a backup. A new volume waits until each node has reported or is down."
+                    .into(),
+            advice: vec![start_again(node), Advice::command("Or, if the node is gone for good", remove)],
+        };
+    }
     let (what, cause) = match (is_failover, has_record) {
         (true, _) => ("fails over to a standby", "The standby takes over when the old node can no longer write."),
         (false, true) => ("is being restored", "The task starts when the data is complete."),
-        (false, false) => (
-            "is to be restored",
-            "A restore begins when a node can take the task. After a restore of the managers, the task waits until \
-             each node has reported its volumes or is down.",
-        ),
+        (false, false) => ("is to be restored", "The restore begins when a node can take the task."),
     };
     let advice = vec![Advice::command("See the progress", "skep volume ls --cluster")];
     Diagnosis { short: format!("its volume {volume} {what}"), cause: cause.into(), advice }
@@ -146,7 +153,6 @@ pub fn recoveries(overview: &Overview, record: &ClusterVolume) -> Vec<Advice> {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::NodeState;
     use skep_proto::model::backup::{BackupHistory, SavedBackup};
     use skep_proto::model::standby::Standby;
     use skep_proto::model::status::{FilterCount, NodeNames};

@@ -51,6 +51,8 @@ pub trait ClusterView: Send + Sync {
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
     fn node_count(&self) -> usize;
+    /// Whether the managers were restored from a backup, and wait for its nodes.
+    fn awaits_nodes(&self) -> bool;
     fn service(&self, id: ServiceId) -> Option<Arc<Service>>;
     fn services(&self) -> Vec<Arc<Service>>;
     fn network(&self, id: NetworkId) -> Option<Arc<Network>>;

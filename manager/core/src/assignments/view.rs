@@ -35,6 +35,10 @@ impl ClusterView for State {
         Self::supports(self, feature)
     }
 
+    fn awaits_nodes(&self) -> bool {
+        Self::awaits_nodes(self)
+    }
+
     fn node(&self, id: NodeId) -> Option<Arc<Node>> {
         self.nodes().get(id).cloned()
     }

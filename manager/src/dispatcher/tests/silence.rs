@@ -133,6 +133,19 @@ async fn short_terms_do_not_hide_a_dead_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restored_managers_wait_a_minute_for_a_silent_node() {
+    let (w, _) = cluster(2).await;
+    beat(&w.keyed_agent(1).await, 7).await;
+    w.store.mark_as_restored();
+    w.next_term().await;
+    let agent = w.keyed_agent(1).await;
+    beat(&agent, 55).await;
+    assert_eq!(w.state(2), NodeState::Unknown);
+    beat(&agent, 10).await;
+    assert_eq!(w.state(2), NodeState::Down);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_task_on_a_lost_node_keeps_its_traffic_while_its_host_answers_or_no_other_serves() {
     let (w, net) = cluster(2).await;
     net.reaches.lock().unwrap().insert(2, Reach::Host);
