@@ -1,4 +1,4 @@
-//! Findings about data that a task has written on a node, and that its successor runs without.
+//! Findings about data that is on one node, while its service runs on another copy of the volume.
 //!
 //! A node that is cut off cannot report a new volume. The managers learn of it when the node returns. Managers that
 //! were restored from a backup do not know the volumes and tasks that came after it.
@@ -8,37 +8,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
-use skep_proto::model::{ClusterVolume, Task, TaskState};
+use skep_proto::model::{ClusterVolume, NodeId, Task, TaskSpec, TaskState};
 
 use super::about_volume;
 use crate::overview::{NodeOverview, Overview, is_live};
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
-    let recorded = BTreeSet::from_iter(overview.volumes.iter().map(|record| (record.name(), record.owner)));
     let mut of_slot: BTreeMap<(&str, u32), Vec<&ClusterVolume>> = BTreeMap::new();
-    // Without standbys, an epoch means that the copy was chosen or moved.
-    for record in overview.volumes.iter().filter(|record| record.epoch == 0 || !record.standbys.is_empty()) {
+    for record in overview.volumes.iter().filter(|record| !is_chosen(record)) {
         record.users.iter().for_each(|user| of_slot.entry((&user.service, user.slot)).or_default().push(record));
     }
-    let mut holders: BTreeMap<&str, Vec<&NodeOverview>> = BTreeMap::new();
-    for node in overview.nodes.iter().filter(|node| node.is_ready()) {
-        let own = &node.node.description;
-        let with_data = own.volumes.iter().chain(&own.local_volumes).filter(|name| !own.is_volume_empty(name));
-        for name in with_data.filter(|name| !recorded.contains(&(name.as_str(), node.node.id))) {
-            holders.entry(name).or_default().push(node);
-        }
-    }
+    let holders = unrecorded_copies(overview);
+    let in_use = copies_in_use(overview, &holders);
     let services = BTreeSet::from_iter(of_slot.keys().map(|(service, _)| *service));
     let users = overview.services.iter().filter(|one| services.contains(one.name()));
     let mut found = BTreeMap::new();
     for one in users.filter(|one| !one.service.spec.may_start_empty()) {
-        // An apply gives a volume one place. Any other copy counts, also one whose task the managers have never known.
-        let has_one_place = one.service.spec.storage.is_some();
-        for task in one.tasks.iter().filter(|task| task.status.state != TaskState::Rejected) {
+        // An ended task shows which replica has left a copy, so those tasks come first.
+        let (live, ended): (Vec<_>, Vec<_>) = one.tasks.iter().partition(|task| is_live(task));
+        for task in ended.into_iter().chain(live).filter(|task| task.status.state != TaskState::Rejected) {
             for record in of_slot.get(&(one.name(), task.slot)).into_iter().flatten() {
                 let is_left = |node: &&&NodeOverview| {
                     let has_run_there = !is_live(task) && task.node == Some(node.node.id);
-                    (has_one_place || has_run_there) && record.leftovers.iter().all(|left| left.node != node.node.id)
+                    // As in Swarm, a global service or a new replica may have a copy of its own, except under an apply.
+                    let is_of_another_task =
+                        one.service.spec.storage.is_none() && in_use.contains(&(record.name(), node.node.id));
+                    (has_run_there || !is_of_another_task)
+                        && record.leftovers.iter().all(|left| left.node != node.node.id)
                 };
                 if let Some(node) = holders.get(record.name()).into_iter().flatten().find(is_left)
                     && writes(task, record.name())
@@ -51,25 +47,64 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
     found.into_values().collect()
 }
 
-fn writes(task: &Task, volume: &str) -> bool {
-    let names = |source: &str| source.split_once("{{").map_or(source == volume, |(start, _)| volume.starts_with(start));
-    let mut mounts = task.spec.containers.iter().flat_map(|container| &container.mounts);
-    mounts.any(|mount| mount.local_volume().is_some_and(names) && !mount.read_only && !mount.is_per_node())
+/// Whether an operator or a move has made this copy the current one. Standbys raise the epoch too, without a choice.
+fn is_chosen(record: &ClusterVolume) -> bool {
+    record.epoch > 0 && record.standbys.is_empty()
 }
 
-fn finding(service: &str, record: &ClusterVolume, earlier: &NodeOverview) -> Finding {
-    let (name, present, earlier) = (record.name(), record.owner_name.as_str(), earlier.name());
-    let go_back = format!("skep volume use {} {} --instead-of {}", quote(name), quote(earlier), quote(present));
+/// Returns, by the name of a volume, the ready nodes that have data under that name without a record.
+fn unrecorded_copies(overview: &Overview) -> BTreeMap<&str, Vec<&NodeOverview>> {
+    let recorded = BTreeSet::from_iter(overview.volumes.iter().map(|record| (record.name(), record.owner)));
+    let mut holders: BTreeMap<&str, Vec<&NodeOverview>> = BTreeMap::new();
+    for node in overview.nodes.iter().filter(|node| node.is_ready()) {
+        let own = &node.node.description;
+        let with_data = own.volumes.iter().chain(&own.local_volumes).filter(|name| !own.is_volume_empty(name));
+        for name in with_data.filter(|name| !recorded.contains(&(name.as_str(), node.node.id))) {
+            holders.entry(name).or_default().push(node);
+        }
+    }
+    holders
+}
+
+/// Returns the copies of the volumes in `holders` that a live task writes to.
+fn copies_in_use<'a>(
+    overview: &'a Overview,
+    holders: &BTreeMap<&str, Vec<&NodeOverview>>,
+) -> BTreeSet<(&'a str, NodeId)> {
+    let mut copies = BTreeSet::new();
+    for one in &overview.services {
+        for name in written_volumes(&one.service.spec.task).filter(|name| holders.contains_key(name)) {
+            copies.extend(one.tasks.iter().filter(|task| is_live(task)).filter_map(|task| Some((name, task.node?))));
+        }
+    }
+    copies
+}
+
+/// The names may be templates.
+fn written_volumes(spec: &TaskSpec) -> impl Iterator<Item = &str> {
+    let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
+    mounts.filter(|mount| !mount.read_only && !mount.is_per_node()).filter_map(|mount| mount.local_volume())
+}
+
+fn writes(task: &Task, volume: &str) -> bool {
+    let names = |source: &str| source.split_once("{{").map_or(source == volume, |(start, _)| volume.starts_with(start));
+    written_volumes(&task.spec).any(names)
+}
+
+fn finding(service: &str, record: &ClusterVolume, other: &NodeOverview) -> Finding {
+    let (name, present, other) = (record.name(), record.owner_name.as_str(), other.name());
+    let switch = format!("skep volume use {} {} --instead-of {}", quote(name), quote(other), quote(present));
     Finding {
         outcome: Outcome::Warning,
         affected: vec![Object::Service(service.to_owned())],
-        problem: format!("The service {service} uses the volume {name} on {present}, and has left data on {earlier}"),
+        problem: format!("The service {service} uses the volume {name} on {present}, but {other} has data in it too"),
         cause: format!(
-            "Its task started while the managers had no record of the copy on {earlier}. skep never merges copies."
+            "The managers have no record of the copy on {other}. An earlier task of the service may have written it, \
+             or a plain container. skep never merges copies."
         ),
         advice: vec![
-            Advice::text(&format!("Copy what you need from {earlier}, then remove the volume there")),
-            Advice::command("Or stop the service, and return to the earlier copy", go_back),
+            Advice::text(&format!("Copy what you need from {other}, then remove the volume there")),
+            Advice::command(&format!("Or stop the service, and continue with the copy on {other}"), switch),
         ],
         since: record.meta.created_at,
         ..about_volume(Code::StorageSplit, name, "left-behind")
@@ -84,6 +119,8 @@ mod tests {
 
     use super::*;
     use crate::overview::testing::{Observed, Sample, volume};
+
+    const LEFT: &str = "The service db uses the volume data on m1, but w1 has data in it too";
 
     /// Of a service that ran on w1 and now runs on m1, with a volume on both.
     fn problems(policy: &str, change: fn(&mut Sample, &mut Vec<ClusterVolume>)) -> Vec<String> {
@@ -107,20 +144,42 @@ mod tests {
 
     #[test]
     fn data_that_a_node_reports_after_its_task_was_replaced_is_a_finding() {
-        assert_eq!(problems(FOLLOW, |_, _| {}), ["The service db uses the volume data on m1, and has left data on w1"]);
+        assert_eq!(problems(FOLLOW, |_, _| {}), [LEFT]);
+    }
+
+    fn forget_ended_tasks(world: &mut Sample) {
+        world.tasks.retain(|task| task.status.state == TaskState::Running);
+    }
+
+    /// Adds a second service, whose task on w1 mounts the same volume.
+    fn share(world: &mut Sample, read_only: bool) {
+        let mount = Mount { read_only, ..world.services[0].spec.task.containers[0].mounts[0].clone() };
+        let other = world.add_service("other", 1).with(|service| service.spec.task.containers[0].mounts.push(mount));
+        other.task(1, "w1", TaskState::Running);
     }
 
     #[test]
-    fn the_data_of_an_applied_service_is_a_finding_also_if_its_task_is_forgotten() {
-        fn forget(world: &mut Sample) {
-            world.tasks.retain(|task| task.status.state == TaskState::Running);
+    fn left_data_is_a_finding_also_if_its_task_is_forgotten() {
+        assert_eq!(problems(FOLLOW, |world, _| forget_ended_tasks(world)), [LEFT]);
+    }
+
+    #[test]
+    fn a_copy_that_another_task_writes_is_a_finding_only_with_a_further_sign() {
+        fn written(world: &mut Sample) {
+            forget_ended_tasks(world);
+            share(world, false);
         }
-        assert_eq!(problems(FOLLOW, |world, _| forget(world)).len(), 0);
-        let applied = problems(FOLLOW, |world, _| {
-            forget(world);
+        assert_eq!(problems(FOLLOW, |world, _| written(world)).len(), 0);
+        let has_run_there = problems(FOLLOW, |world, _| share(world, false));
+        let is_applied = problems(FOLLOW, |world, _| {
+            written(world);
             world.services[0].spec.storage = Some(Default::default());
         });
-        assert_eq!(applied, ["The service db uses the volume data on m1, and has left data on w1"]);
+        let is_only_read = problems(FOLLOW, |world, _| {
+            forget_ended_tasks(world);
+            share(world, true);
+        });
+        assert_eq!([has_run_there, is_applied, is_only_read], [[LEFT]; 3]);
     }
 
     #[test]

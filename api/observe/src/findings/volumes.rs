@@ -201,6 +201,18 @@ mod tests {
     }
 
     #[test]
+    fn a_new_volume_after_a_restore_names_the_node_that_it_waits_for() {
+        let mut world = Sample::new(&["m1", "w1"]);
+        world.node("w1").state = NodeState::Unknown;
+        let mut overview = world.overview();
+        assert_eq!(explain_recovery(&overview, "data", false).short, "its volume data is to be restored");
+        overview.restored_at = Some(overview.now);
+        let found = explain_recovery(&overview, "data", false);
+        assert_eq!(found.short, "its volume data may be on node w1, which has not reported yet");
+        assert_eq!(found.advice[1].command, "skep node rm --force w1");
+    }
+
+    #[test]
     fn a_full_disk_is_no_reason_to_give_up_data() {
         let rejections =
             Rejections { counts: vec![FilterCount { filter: Filter::Disk, nodes: 1, drivers: Vec::new() }] };

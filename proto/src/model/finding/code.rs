@@ -184,8 +184,8 @@ codes! {
         FloatingAddressFailing(Node): "warning; failed on the node that has the lease",
     }
     "Volumes and standbys" {
-        /// Services of a stack, or a task and its replacement, have used the same volume name or path on different
-        /// nodes. Each of these nodes has its own copy of the data.
+        /// Several nodes have their own data under one volume name or path. Either the services of a stack use different
+        /// copies, or a service runs on one copy while another node has a copy that the managers have not recorded.
         StorageSplit(Volume, HostPath): "warning",
         /// A volume's labels for backups and standbys have no effect, because another node has a volume of the same
         /// name, or because the name is a template whose value changes.
