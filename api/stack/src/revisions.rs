@@ -18,6 +18,9 @@ use crate::earlier::configs::{self, Configs};
 use crate::release::{StoredRelease, packing};
 use crate::unsettled::{self, blend};
 
+/// The empty path in a spec.
+const ALL_FIELDS: Vec<String> = Vec::new();
+
 pub struct PackedRevision {
     /// `None` if a part is missing, as after an interrupted apply.
     pub bytes: Option<Vec<u8>>,
@@ -107,8 +110,7 @@ fn undone(history: &History, failed: u64, restored: &BTreeSet<String>) -> Option
         let earlier =
             history.revisions.iter().filter(|one| one.number < failed && one.wanted.services.contains_key(name));
         let Some(before) = earlier.clone().max_by_key(|one| (!one.failed, one.number)) else {
-            // The empty path stands for all fields.
-            wanted.unsettled.entry(name.clone()).or_default().insert(Vec::new());
+            wanted.unsettled.entry(name.clone()).or_default().insert(ALL_FIELDS);
             continue;
         };
         let spec = &before.wanted.services[name];
@@ -121,8 +123,17 @@ fn undone(history: &History, failed: u64, restored: &BTreeSet<String>) -> Option
         for other in others.map(|one| &one.wanted.services[name]).chain(&undone) {
             wanted.unsettled.entry(name.clone()).or_default().extend(unsettled::paths(other, spec));
         }
+        if before.failed && has_dropped_failures(history) {
+            wanted.unsettled.entry(name.clone()).or_default().insert(ALL_FIELDS);
+        }
     }
     Some(wanted)
+}
+
+/// Whether so many releases have failed in a row that the first of them are gone. A service may still have their spec.
+fn has_dropped_failures(history: &History) -> bool {
+    // The oldest revision may be the last good one, which is never dropped.
+    (history.numbers.len() as u64) < history.last_number() && history.revisions.iter().skip(1).all(|one| one.failed)
 }
 
 fn is_partly_written(release: &Release) -> bool {
