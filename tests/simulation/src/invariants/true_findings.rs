@@ -30,6 +30,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A minute, and the time that managers may need to record a loss. It counts from the end of the last passing fault,
 /// which may have kept them from recording anything.
 const SILENT: Duration = Duration::from_secs(75);
+/// Slow disks delay the record of a loss. An election takes about five flushes, the two changes that mark a node as
+/// silent and then as down take up to four, and a new task takes about ten.
+const SILENT_FLUSHES: u32 = 20;
 /// A node that returns is recorded as ready a moment before the ends of its tasks are.
 const RETURN: Duration = Duration::from_secs(2);
 /// A cluster counts as healthy this long after its last fault.
@@ -57,7 +60,7 @@ pub struct TrueFindings {
     /// The leader's answer to the last look.
     answer: Arc<Mutex<Option<Vec<Finding>>>>,
     next_look: Duration,
-    /// Since when each thing is wrong.
+    /// The time by which a finding must name each thing that is wrong.
     troubles: BTreeMap<Trouble, Duration>,
 }
 
@@ -97,7 +100,7 @@ impl Invariant for TrueFindings {
             self.look(world);
         }
         let Some(found) = lock(&self.answer).take() else { return Ok(()) };
-        for (trouble, _) in self.troubles.iter().filter(|(_, since)| **since + SILENT < sys::elapsed()) {
+        for (trouble, _) in self.troubles.iter().filter(|(_, due)| **due < sys::elapsed()) {
             let all = || Vec::from_iter(found.iter().map(|finding| (&finding.code, &finding.object)));
             ensure!(
                 found.iter().any(|finding| trouble.is_named_by(finding, world)),
@@ -122,8 +125,12 @@ impl TrueFindings {
     fn look(&mut self, world: &World) {
         let is_judged = world.ordeal.is_some() || world.is_calm(Duration::ZERO);
         let present = if is_judged { world.state.as_ref().map(|state| troubles(world, state)) } else { None };
-        let since = |trouble| (self.troubles.get(&trouble).copied().unwrap_or_else(sys::elapsed), trouble);
-        self.troubles = present.into_iter().flatten().map(since).map(|(since, trouble)| (trouble, since)).collect();
+        let flush = world.ordeal.as_ref().map_or(Duration::ZERO, |ordeal| ordeal.flush);
+        let with_deadline = |trouble| {
+            let due = self.troubles.get(&trouble).copied();
+            (trouble, due.unwrap_or(sys::elapsed() + SILENT + flush * SILENT_FLUSHES))
+        };
+        self.troubles = present.into_iter().flatten().map(with_deadline).collect();
         let (Some(leader), answer) = (world.leader(), Arc::clone(&self.answer)) else { return };
         leader.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
