@@ -8,43 +8,60 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::command_line::quote;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
-use skep_proto::model::{ClusterVolume, NodeId, Task, TaskSpec, TaskState};
+use skep_proto::model::{ClusterVolume, NodeId, ServiceMode, TaskState};
 
-use super::about_volume;
-use crate::overview::{NodeOverview, Overview, is_live};
+use super::{about_volume, nodes};
+use crate::overview::{NodeOverview, Overview, ServiceOverview, is_live};
+
+/// A slot that writes to a recorded copy.
+#[derive(Clone, Copy)]
+struct Writer<'a> {
+    service: &'a ServiceOverview,
+    record: &'a ClusterVolume,
+}
 
 pub fn find(overview: &Overview) -> Vec<Finding> {
-    let mut of_slot: BTreeMap<(&str, u32), Vec<&ClusterVolume>> = BTreeMap::new();
-    for record in overview.volumes.iter().filter(|record| !is_chosen(record)) {
-        record.users.iter().for_each(|user| of_slot.entry((&user.service, user.slot)).or_default().push(record));
+    let mut records: BTreeMap<&str, Vec<&ClusterVolume>> = BTreeMap::new();
+    overview.volumes.iter().for_each(|record| records.entry(record.name()).or_default().push(record));
+    let mut services: BTreeMap<&str, Vec<&ServiceOverview>> = BTreeMap::new();
+    for service in &overview.services {
+        written_volumes(service).for_each(|name| services.entry(name).or_default().push(service));
     }
-    let holders = unrecorded_copies(overview);
-    let in_use = copies_in_use(overview, &holders);
-    let services = BTreeSet::from_iter(of_slot.keys().map(|(service, _)| *service));
-    let users = overview.services.iter().filter(|one| services.contains(one.name()));
-    let mut found = BTreeMap::new();
-    for one in users.filter(|one| !one.service.spec.may_start_empty()) {
-        // An ended task shows which replica has left a copy, so those tasks come first.
-        let (live, ended): (Vec<_>, Vec<_>) = one.tasks.iter().partition(|task| is_live(task));
-        for task in ended.into_iter().chain(live).filter(|task| task.status.state != TaskState::Rejected) {
-            for record in of_slot.get(&(one.name(), task.slot)).into_iter().flatten() {
-                let is_left = |node: &&&NodeOverview| {
-                    let has_run_there = !is_live(task) && task.node == Some(node.node.id);
-                    // As in Swarm, a global service or a new replica may have a copy of its own, except under an apply.
-                    let is_of_another_task =
-                        one.service.spec.storage.is_none() && in_use.contains(&(record.name(), node.node.id));
-                    (has_run_there || !is_of_another_task)
-                        && record.leftovers.iter().all(|left| left.node != node.node.id)
-                };
-                if let Some(node) = holders.get(record.name()).into_iter().flatten().find(is_left)
-                    && writes(task, record.name())
-                {
-                    found.entry(record.name()).or_insert_with(|| finding(one.name(), record, node));
-                }
-            }
-        }
+    let named = BTreeMap::from_iter(overview.services.iter().map(|service| (service.name(), service)));
+    let of_volume = |(name, holders): (&str, Vec<&NodeOverview>)| {
+        of_volume(&named, records.get(name)?, services.get(name).map_or(&[], Vec::as_slice), holders)
+    };
+    unrecorded_copies(overview).into_iter().filter_map(of_volume).collect()
+}
+
+/// `records` are those of one name, `services` write to a volume of exactly that name, and `holders` have its other
+/// copies.
+fn of_volume(
+    named: &BTreeMap<&str, &ServiceOverview>,
+    records: &[&ClusterVolume],
+    services: &[&ServiceOverview],
+    mut holders: Vec<&NodeOverview>,
+) -> Option<Finding> {
+    if records.iter().any(|record| is_chosen(record)) {
+        return None;
     }
-    found.into_values().collect()
+    let writers = writers(named, records);
+    let any_writer = *writers.values().next()?;
+    let ran_on = earlier_nodes(&writers);
+    // As in Swarm, a global service or a new replica may have a copy of its own. An apply allows only one copy.
+    let is_applied = writers.values().any(|writer| writer.service.service.spec.storage.is_some());
+    let is_global = services.iter().any(|service| service.service.spec.mode == ServiceMode::Global);
+    let live = services.iter().flat_map(|service| service.tasks.iter()).filter(|task| is_live(task));
+    let in_use = BTreeSet::from_iter(live.filter_map(|task| task.node));
+    holders.retain(|holder| {
+        let id = holder.node.id;
+        let is_of_another_task = !is_applied && (is_global || in_use.contains(&id));
+        let is_leftover = records.iter().flat_map(|record| &record.leftovers).any(|left| left.node == id);
+        !is_leftover && (ran_on.contains_key(&id) || !is_of_another_task)
+    });
+    let known = holders.iter().find_map(|holder| Some((*ran_on.get(&holder.node.id)?, *holder)));
+    let (writer, likeliest) = known.or_else(|| Some((any_writer, *holders.first()?)))?;
+    Some(finding(writer, &holders, likeliest, records.len()))
 }
 
 /// Whether an operator or a move has made this copy the current one. Standbys raise the epoch too, without a choice.
@@ -66,47 +83,63 @@ fn unrecorded_copies(overview: &Overview) -> BTreeMap<&str, Vec<&NodeOverview>> 
     holders
 }
 
-/// Returns the copies of the volumes in `holders` that a live task writes to.
-fn copies_in_use<'a>(
-    overview: &'a Overview,
-    holders: &BTreeMap<&str, Vec<&NodeOverview>>,
-) -> BTreeSet<(&'a str, NodeId)> {
-    let mut copies = BTreeSet::new();
-    for one in &overview.services {
-        for name in written_volumes(&one.service.spec.task).filter(|name| holders.contains_key(name)) {
-            copies.extend(one.tasks.iter().filter(|task| is_live(task)).filter_map(|task| Some((name, task.node?))));
-        }
-    }
-    copies
+/// Returns the writers of these records by service and slot. A service that is scaled to 0 still counts.
+fn writers<'a>(
+    named: &BTreeMap<&str, &'a ServiceOverview>,
+    records: &[&'a ClusterVolume],
+) -> BTreeMap<(&'a str, u32), Writer<'a>> {
+    let users = records.iter().flat_map(|record| record.users.iter().map(move |user| (*record, user)));
+    let writers = users.filter_map(|(record, user)| {
+        let service = *named.get(user.service.as_str())?;
+        let needs_data = !service.service.spec.may_start_empty() && writes(service, record.name());
+        needs_data.then_some(((service.name(), user.slot), Writer { service, record }))
+    });
+    writers.collect()
+}
+
+/// Returns the nodes on which a task of one of these slots has ended, as far as the history of tasks goes.
+fn earlier_nodes<'a>(writers: &BTreeMap<(&'a str, u32), Writer<'a>>) -> BTreeMap<NodeId, Writer<'a>> {
+    let services = BTreeMap::from_iter(writers.iter().map(|((name, _), writer)| (*name, writer.service)));
+    let tasks = services.into_iter().flat_map(|(name, service)| service.tasks.iter().map(move |task| (name, task)));
+    let ended = tasks.filter(|(_, task)| !is_live(task) && task.status.state != TaskState::Rejected);
+    ended.filter_map(|(name, task)| Some((task.node?, *writers.get(&(name, task.slot))?))).collect()
 }
 
 /// The names may be templates.
-fn written_volumes(spec: &TaskSpec) -> impl Iterator<Item = &str> {
-    let mounts = spec.containers.iter().flat_map(|container| &container.mounts);
+fn written_volumes(service: &ServiceOverview) -> impl Iterator<Item = &str> {
+    let mounts = service.service.spec.task.containers.iter().flat_map(|container| &container.mounts);
     mounts.filter(|mount| !mount.read_only && !mount.is_per_node()).filter_map(|mount| mount.local_volume())
 }
 
-fn writes(task: &Task, volume: &str) -> bool {
+fn writes(service: &ServiceOverview, volume: &str) -> bool {
     let names = |source: &str| source.split_once("{{").map_or(source == volume, |(start, _)| volume.starts_with(start));
-    written_volumes(&task.spec).any(names)
+    written_volumes(service).any(names)
 }
 
-fn finding(service: &str, record: &ClusterVolume, other: &NodeOverview) -> Finding {
-    let (name, present, other) = (record.name(), record.owner_name.as_str(), other.name());
-    let switch = format!("skep volume use {} {} --instead-of {}", quote(name), quote(other), quote(present));
+/// The advice offers the copy on `likeliest`, which is one of `holders`. `copies` is the number of recorded copies.
+fn finding(writer: Writer<'_>, holders: &[&NodeOverview], likeliest: &NodeOverview, copies: usize) -> Finding {
+    let (service, name, present) = (writer.service.name(), writer.record.name(), writer.record.owner_name.as_str());
+    let (others, other) = (nodes::list(holders), likeliest.name());
+    let mut advice = vec![
+        Advice::text(&format!("Copy what you need from {others}, then remove the volume there")),
+        Advice::command(
+            &format!("Or stop the service, and continue with the copy on {other}"),
+            format!("skep volume use {} {} --instead-of {}", quote(name), quote(other), quote(present)),
+        ),
+    ];
+    if copies == 1 && writer.record.standbys.is_empty() {
+        let confirm = format!("skep volume use {} {}", quote(name), quote(present));
+        advice.push(Advice::command("Or, if the service does not need that data, confirm its present copy", confirm));
+    }
     Finding {
         outcome: Outcome::Warning,
         affected: vec![Object::Service(service.to_owned())],
-        problem: format!("The service {service} uses the volume {name} on {present}, but {other} has data in it too"),
-        cause: format!(
-            "The managers have no record of the copy on {other}. An earlier task of the service may have written it, \
-             or a plain container. skep never merges copies."
-        ),
-        advice: vec![
-            Advice::text(&format!("Copy what you need from {other}, then remove the volume there")),
-            Advice::command(&format!("Or stop the service, and continue with the copy on {other}"), switch),
-        ],
-        since: record.meta.created_at,
+        problem: format!("The volume {name} has other data on {others} than on {present}, where {service} uses it"),
+        cause: "An earlier task or a plain container has written that data, and the managers have no record of it. \
+                skep never merges copies."
+            .into(),
+        advice,
+        since: writer.record.meta.created_at,
         ..about_volume(Code::StorageSplit, name, "left-behind")
     }
 }
@@ -120,12 +153,12 @@ mod tests {
     use super::*;
     use crate::overview::testing::{Observed, Sample, volume};
 
-    const LEFT: &str = "The service db uses the volume data on m1, but w1 has data in it too";
+    const LEFT: &str = "The volume data has other data on w1 than on m1, where db uses it";
 
-    /// Of a service that ran on w1 and now runs on m1, with a volume on both.
+    /// Of a service that ran on w1 and now runs on m1, with a volume on both. w2 has none.
     fn problems(policy: &str, change: fn(&mut Sample, &mut Vec<ClusterVolume>)) -> Vec<String> {
-        let mut world = Sample::new(&["m1", "w1"]);
-        world.nodes.iter_mut().for_each(|node| node.description.local_volumes.push("data".into()));
+        let mut world = Sample::new(&["m1", "w1", "w2"]);
+        world.nodes[..2].iter_mut().for_each(|node| node.description.local_volumes.push("data".into()));
         let (kind, source, target, consistency) = (MountKind::Volume, "data".into(), "/data".into(), String::new());
         let mount =
             Mount { kind, source, target, read_only: false, consistency, bind: None, volume: None, tmpfs: None };
@@ -180,6 +213,35 @@ mod tests {
             share(world, true);
         });
         assert_eq!([has_run_there, is_applied, is_only_read], [[LEFT]; 3]);
+    }
+
+    #[test]
+    fn the_finding_stays_while_the_service_is_stopped() {
+        assert_eq!(problems(FOLLOW, |world, _| world.tasks.clear()), [LEFT]);
+    }
+
+    #[test]
+    fn the_copy_of_a_global_service_on_a_drained_node_is_no_finding() {
+        let found = problems(FOLLOW, |world, _| {
+            share(world, false);
+            world.tasks.retain(|task| task.node == Some(world.nodes[0].id));
+            world.services[1].spec.mode = ServiceMode::Global;
+        });
+        assert_eq!(found.len(), 0);
+    }
+
+    #[test]
+    fn a_copy_that_was_given_up_for_one_replica_is_not_offered_to_another() {
+        let found = problems(FOLLOW, |world, records| {
+            records.push(ClusterVolume { epoch: 1, ..volume("data", &world.nodes[2], &[]) });
+        });
+        assert_eq!(found.len(), 0);
+    }
+
+    #[test]
+    fn all_nodes_with_left_data_are_named() {
+        let found = problems(FOLLOW, |world, _| world.nodes[2].description.local_volumes.push("data".into()));
+        assert_eq!(found, ["The volume data has other data on w1, w2 than on m1, where db uses it"]);
     }
 
     #[test]
