@@ -3,14 +3,14 @@
 //! all on one machine.
 //!
 //! Data counts once the managers know of it: a node that is lost before it reports a new volume takes that volume with
-//! it.
+//! it. The managers record no new volume for a service that is being removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
 use skep_proto::model::feature::Feature;
-use skep_proto::model::{TaskId, TaskState};
+use skep_proto::model::{Task, TaskId, TaskState};
 
 use super::Invariant;
 use crate::machine::containers::{Deed, volumes_of};
@@ -55,9 +55,11 @@ impl Invariant for Volumes {
             self.unprotected.extend(state.tasks().map(|task| task.id));
             return Ok(());
         }
-        for task in
-            state.tasks().filter(|task| task.status.state == TaskState::Running && task.desired == TaskState::Running)
-        {
+        let is_wanted = |task: &Task| {
+            let service = task.service.and_then(|id| state.services().get(id));
+            task.desired == TaskState::Running && service.is_none_or(|service| !service.pending_delete)
+        };
+        for task in state.tasks().filter(|task| task.status.state == TaskState::Running && is_wanted(task)) {
             let Some(node) = task.node.and_then(|id| state.nodes().get(id)) else { continue };
             for volume in volumes_of(&task.spec).filter(|name| node.description.has_volume(name)) {
                 self.homes.entry(volume.clone()).or_insert_with(|| node.description.hostname.clone());
