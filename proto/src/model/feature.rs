@@ -4,7 +4,7 @@
 //! used once all managers support it, and a node is only sent what it supports itself.
 
 /// The cluster version of this build. A release adds at most one.
-pub const CLUSTER_VERSION: u32 = 17;
+pub const CLUSTER_VERSION: u32 = 18;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
