@@ -4,7 +4,7 @@
 . "$top/tests/scripts/clients.sh"
 
 # The commits of the earlier releases, the latest last.
-releases=(6d35e3e 717b748 189da18 f89ea3b 092914c)
+releases=(6d35e3e 717b748 189da18 f89ea3b 092914c ae11aa4)
 
 # Adds the programs of an earlier release to SKEP_RELEASE, if they were built here or are kept in SKEP_RELEASES as
 # COMMIT/programs.tar.zst.

@@ -42,7 +42,18 @@ fn ends(lab: &Lab, manager: &str, state: &str, version: u8) {
 #[test]
 #[ignore = "needs root"]
 fn releases_end_in_the_middle_of_an_upgrade_from_the_earlier_release() {
-    let Some(old) = programs_of("092914c") else { return };
+    release_during_upgrade("ae11aa4");
+}
+
+/// Its managers store a release in another form.
+#[test]
+#[ignore = "needs root"]
+fn releases_end_in_the_middle_of_an_upgrade_of_0_5_0() {
+    release_during_upgrade("092914c");
+}
+
+fn release_during_upgrade(commit: &str) {
+    let Some(old) = programs_of(commit) else { return };
     let (mut lab, new) = (Lab::up_with(old.clone(), &std::env::temp_dir(), 3, 1, &[]), Programs::current());
     lab.tolerate_silence();
     load_busybox(&lab);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::ensure;
 use skep_test_support::run;
@@ -16,26 +17,44 @@ static FOLDER: Mutex<()> = Mutex::new(());
 type Check = fn(&Lab);
 
 /// Each cluster has all that the earlier ones have.
-const RELEASES: [(&str, Check); 5] = [
+const RELEASES: [(&str, Check); 6] = [
     ("0.1.0", has_what_docker_made),
     ("0.2.0", has_what_kubectl_made),
     ("0.3.0", has_routes_and_protected_volumes),
     ("0.4.0", has_sent_files_and_history),
     ("0.5.0", has_an_undone_release_and_protection),
+    ("0.6.0", has_environments_and_a_preview),
 ];
+
+/// Since the epoch: 2028-01-08, the day on which the stored preview ends by its age.
+const END_OF_PREVIEW: Duration = Duration::from_secs(1_830_902_400);
 
 #[test]
 #[ignore = "needs root"]
 fn each_opens_whole() {
-    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
     for (version, _) in RELEASES {
-        check(&boot(version, Programs::current()), version);
+        // It has a test of its own, which is left to `deploy/test release`.
+        if version != "0.5.0" {
+            open(version);
+        }
     }
 }
 
 #[test]
 #[ignore = "needs root"]
+fn that_of_0_5_0_opens_whole() {
+    open("0.5.0");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn that_of_the_latest_release_is_upgraded_without_restarting_a_container() {
+    upgrade("0.6.0", "ae11aa4");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_5_0_is_upgraded_without_restarting_a_container() {
     upgrade("0.5.0", "092914c");
 }
 
@@ -49,6 +68,11 @@ fn that_of_0_4_0_is_upgraded_without_restarting_a_container() {
 #[ignore = "needs root"]
 fn that_of_0_3_0_is_upgraded_without_restarting_a_container() {
     upgrade("0.3.0", "189da18");
+}
+
+fn open(version: &str) {
+    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    check(&boot(version, Programs::current()), version);
 }
 
 fn check(lab: &Lab, version: &str) {
@@ -112,14 +136,28 @@ fn upgrade(version: &str, commit: &str) {
         run(&format!("'{}' -H unix://{} apply -d --stack blog {blog}", release.skep.display(), lab.socket("m1")));
         configuration("second");
     }
+    if version == "0.5.0" {
+        wait_for_converted_revisions(&lab);
+    }
     if position(version) >= position("0.5.0") {
         applies_and_restores_the_protected_stack(&lab);
     }
+    if position(version) >= position("0.6.0") {
+        applies_the_environments(&lab);
+    }
 }
 
-fn applies_and_restores_the_protected_stack(lab: &Lab) {
-    let tasks = || ["mail_db", "mail_web", "mail_plain"].map(|service| lab.running("m1", service));
+/// The stored variables complete the same file, so nothing changes.
+fn applies_the_environments(lab: &Lab) {
+    let services = ["desk_db", "desk_web", "desk-staging_db", "desk-staging_web"];
+    let tasks = || services.map(|service| lab.running("m1", service));
     let before = tasks();
+    lab.skep("m1", "apply /var/tmp/skep-released/desk/compose.yaml").unwrap();
+    lab.skep("m1", "apply -e staging /var/tmp/skep-released/desk/compose.yaml").unwrap();
+    assert_eq!(tasks(), before);
+}
+
+fn wait_for_converted_revisions(lab: &Lab) {
     eventually("the leader has moved the revisions into their releases", || {
         let events = lab.docker("m1", "events --since 10m --until 0s --filter type=config")?;
         ensure!(
@@ -128,6 +166,11 @@ fn applies_and_restores_the_protected_stack(lab: &Lab) {
         );
         Ok(())
     });
+}
+
+fn applies_and_restores_the_protected_stack(lab: &Lab) {
+    let tasks = || ["mail_db", "mail_web", "mail_plain"].map(|service| lab.running("m1", service));
+    let before = tasks();
     let shown = lab.docker("m1", "config ls --filter name=mail.revision --format {{.Name}}").unwrap();
     assert_eq!(shown, "mail.revision.1.1\nmail.revision.2.1\nmail.revision.3.1\n");
     std::fs::write("/var/tmp/skep-released/mail/.env", "VERSION=2\n").unwrap();
@@ -164,6 +207,31 @@ fn shows(lab: &Lab, command: &str, text: &str) {
         ensure!(shown.contains(text), "{shown}");
         Ok(())
     });
+}
+
+fn has_environments_and_a_preview(lab: &Lab) {
+    let has_environment = |stack: &str, greeting: &str, row: &str| {
+        let stored = lab.skep("m1", &["env", "get", "--stack", stack, "GREETING"]).unwrap();
+        assert_eq!(stored.trim(), greeting, "{stack}");
+        shows(lab, &format!("service exec {stack}_db env"), &format!("GREETING={greeting}\n"));
+        shows(lab, &format!("service exec {stack}_db cat /data/row"), row);
+        eventually("the route answers", || lab.curl("w1", &format!("-k https://{stack}.apps.test/")).map(drop));
+    };
+    has_environment("desk", "two", "production");
+    has_environment("desk-staging", "staged", "staging");
+    if skep_tests::churn::now() < END_OF_PREVIEW {
+        has_environment("desk-pr-7", "staged", "staging");
+        shows(lab, "preview ls --stack desk", "pr-7");
+    }
+
+    let token = lab.skep("m1", "env get --stack desk TOKEN").unwrap();
+    let web = lab.inspect("m1", "service", "desk_web").unwrap();
+    let expected = serde_json::json!(["GREETING=two", format!("TOKEN={}", token.trim())]);
+    assert_eq!(web["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"], expected);
+    shows(lab, "stack history desk", "variables: GREETING");
+    shows(lab, "stack protection desk", "takes over");
+    shows(lab, "token ls", "stacks:desk-pr-*");
+    shows(lab, "stack backups shop", "670821f3");
 }
 
 fn has_an_undone_release_and_protection(lab: &Lab) {
@@ -234,7 +302,7 @@ fn has_what_kubectl_made(lab: &Lab) {
 }
 
 fn has_what_docker_made(lab: &Lab) {
-    const LATER: [&str; 6] = ["shop_", "site_", "new_", "blog_", "wiki_", "mail_"];
+    const LATER: [&str; 8] = ["shop_", "site_", "new_", "blog_", "wiki_", "mail_", "desk_", "desk-"];
     let names = |words: &[&str]| {
         let listed = lab.docker("m1", words).unwrap();
         let mut names: Vec<String> = listed.lines().map(str::to_owned).collect();
