@@ -1,7 +1,11 @@
 //! Which image a name stands for in the cluster, and services that are pinned to it: all tasks run the same bytes.
+//!
+//! Only a registry's answer moves the pin of a registry's image. What a node has once pulled under the tag may be older
+//! than what the service runs, so such a copy serves only a service that has no pin yet.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -12,12 +16,13 @@ use skep_backend::engine::{Distribution, EngineError};
 use skep_backend::image_transfer::SharedManifest;
 use skep_io::task::boxed;
 use skep_proto::digest::Digest;
+use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::Labels;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::pod::Pull;
 use skep_proto::model::task::Platform;
 use skep_proto::model::view::FULL_MESH;
-use skep_proto::model::{ContainerSpec, NodeId, NodeState, ServiceSpec, Timestamp};
+use skep_proto::model::{ContainerSpec, NodeId, NodeState, Service, ServiceSpec, Timestamp};
 use skep_proto::reference::{self, full_image, is_builtin};
 
 use crate::Backend;
@@ -49,23 +54,39 @@ pub struct LocalImage {
 
 impl Backend {
     /// What a service can be pinned to: the image that was last built, loaded or tagged with this name on any node, or else
-    /// the one in the registry. When the registry does not provide it, an image that a node has from there.
+    /// the one in the registry.
     ///
     /// # Errors
-    /// The registry's, when no node has the image.
+    /// The registry's.
     pub async fn distribution(&self, reference: &str, auth: Option<RegistryAuth>) -> Result<Distribution, EngineError> {
         let copies = self.copies(reference).await;
         // A digest is the same everywhere, and the registry knows all platforms.
-        if let Some(local) = newest_local(&copies).filter(|_| !reference.contains('@')) {
+        if !reference.contains('@')
+            && let Some(local) = newest_local(&copies)
+        {
             return Ok(describe(reference, local));
         }
-        match self.engine.distribution(reference, auth).await {
-            Ok(found) => Ok(found),
-            Err(error) => {
-                let newest = copies.iter().map(|copy| &copy.shared).max_by(|a, b| by_age(a, b));
-                newest.map(|shared| describe(reference, shared)).ok_or(error)
-            }
+        self.engine.distribution(reference, auth).await
+    }
+
+    /// Like [`Self::distribution`], for a client that pins a service itself and does not say which. When the registry
+    /// fails, a node's copy answers for a digest, and for a tag to which no service is pinned.
+    ///
+    /// # Errors
+    /// The registry's, when no copy may answer.
+    pub async fn distribution_for_client(
+        &self,
+        reference: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<Distribution, EngineError> {
+        let error = match self.distribution(reference, auth).await {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        if self.newest_services().iter().any(|service| pin_of(&service.spec, reference).is_some()) {
+            return Err(error);
         }
+        self.newest_copy(reference).await.ok_or(error)
     }
 
     /// The digests of those `references` that stand for images which no registry has.
@@ -153,14 +174,12 @@ impl Backend {
                 self.platforms_of_digest(&spec.annotations.labels, &spec.task.containers[0]).await;
         }
         for (at, found) in all_found {
-            let image = &mut spec.task.containers[at].image;
-            let Ok(Ok(found)) = found else {
-                match self.running_local_image(image) {
-                    Some(pinned) => *image = pinned,
-                    None => warnings.push(warning(image)),
-                }
-                continue;
+            let found = match found {
+                Ok(Ok(found)) => Some(found),
+                Ok(Err(_)) | Err(_) => self.without_registry(spec, at, before.as_ref(), &mut warnings).await,
             };
+            let Some(found) = found else { continue };
+            let image = &mut spec.task.containers[at].image;
             *image = with_digest(image, &found.digest);
             let placement = &mut spec.task.placement;
             let is_given = !placement.platforms.is_empty()
@@ -173,15 +192,86 @@ impl Backend {
         warnings
     }
 
+    /// For an update from Docker's client, which sends a tag alone both for `--no-resolve-image` and when its look-up has
+    /// failed. Each node would then run its own copy of the tag, so the service keeps its pin while the registry fails.
+    /// Returns warnings.
+    pub async fn keep_pins_without_registry(&self, spec: &mut ServiceSpec, service: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if !spec.task.containers.iter().any(can_be_pinned) {
+            return warnings;
+        }
+        let Some(before) = self.service_spec(service).await else { return warnings };
+        for (container, earlier) in spec.task.containers.iter_mut().zip(&before.task.containers) {
+            let tag = &container.image;
+            if !can_be_pinned(container) || !is_pin_of(&earlier.image, tag) {
+                continue;
+            }
+            let own_auth = container.auth_for(tag).or_else(|| earlier.auth_for(tag));
+            let auth = self.registry_auth(&spec.annotations.labels, tag, own_auth);
+            let found = tokio::time::timeout(REGISTRY, self.distribution(tag, auth)).await;
+            if !matches!(found, Ok(Ok(_))) {
+                warnings.push(kept_warning(&spec.annotations.name, tag));
+                container.image.clone_from(&earlier.image);
+            }
+        }
+        warnings
+    }
+
+    /// Decides on the container `at`, whose registry has failed. It gets a pin that is in use, if there is one.
+    /// Otherwise this returns a node's copy, to which the caller pins it.
+    async fn without_registry(
+        &self,
+        spec: &mut ServiceSpec,
+        at: usize,
+        before: Option<&ServiceSpec>,
+        warnings: &mut Vec<String>,
+    ) -> Option<Distribution> {
+        let tag = spec.task.containers[at].image.clone();
+        let services = self.newest_services();
+        let others = services.iter().map(|service| &service.spec);
+        if let Some(user) = user_of(&tag, spec, before, others) {
+            warnings.push(kept_warning(&spec.annotations.name, &tag));
+            spec.task.containers[at].image = pin_of(user, &tag)?.to_owned();
+            if at == 0 && spec.task.placement.platforms.is_empty() {
+                spec.task.placement.platforms.clone_from(&user.task.placement.platforms);
+            }
+            return None;
+        }
+        if let Some(pinned) = self.running_local_image(&tag) {
+            spec.task.containers[at].image = pinned;
+            return None;
+        }
+        let copy = self.newest_copy(&tag).await;
+        warnings.push(match copy {
+            Some(_) => {
+                format!("{tag} cannot be looked up in its registry, so a node's copy is used, which may be older")
+            }
+            None => warning(&tag),
+        });
+        copy
+    }
+
+    async fn newest_copy(&self, reference: &str) -> Option<Distribution> {
+        let copies = self.copies(reference).await;
+        let newest = copies.iter().map(|copy| &copy.shared).max_by(|a, b| by_age(a, b))?;
+        Some(describe(reference, newest))
+    }
+
+    /// All services, the one that was changed last first. A worker knows none.
+    fn newest_services(&self) -> Vec<Arc<Service>> {
+        let Ok(control) = self.control() else { return Vec::new() };
+        let mut services = control.state().services();
+        services.sort_by_key(|service| std::cmp::Reverse(service.meta.version));
+        services
+    }
+
     /// The image of no registry that a service runs under this tag. A second copy and a restored one have only a digest,
     /// so the tag is lost with the node that has built it.
     fn running_local_image(&self, tag: &str) -> Option<String> {
-        let state = self.control().ok()?.state();
-        let (local, mut services) = (state.local_images().ok()?.images, state.services());
-        services.sort_by_key(|service| std::cmp::Reverse(service.meta.version));
-        let has_tag = |image: &str| image.split_once('@').is_some_and(|(own, _)| full_image(own) == full_image(tag));
+        let local = self.control().ok()?.state().local_images().ok()?.images;
+        let services = self.newest_services();
         let mut images = services.iter().flat_map(|service| service.spec.task.images());
-        images.find(|image| has_tag(image) && local.contains_key(*image)).map(str::to_owned)
+        images.find(|image| is_pin_of(image, tag) && local.contains_key(*image)).map(str::to_owned)
     }
 
     /// See [`Logins::for_image`](skep_proto::model::registry_auth::Logins::for_image).
@@ -248,6 +338,29 @@ pub fn can_be_pinned(container: &ContainerSpec) -> bool {
     !is_fixed && container.pod.as_ref().and_then(|pod| pod.pull) != Some(Pull::Never)
 }
 
+/// Whether `image` is `tag` with a digest.
+fn is_pin_of(image: &str, tag: &str) -> bool {
+    !tag.contains('@') && image.split_once('@').is_some_and(|(own, _)| full_image(own) == full_image(tag))
+}
+
+/// The image of a service that is `tag` with a digest.
+pub fn pin_of<'a>(spec: &'a ServiceSpec, tag: &str) -> Option<&'a str> {
+    spec.task.images().find(|image| is_pin_of(image, tag))
+}
+
+/// The spec whose pin of `tag` a service gets while the registry fails: its own present one, or else the first of `others`
+/// in its stack. So a renamed service and a new worker run what the rest of the application runs.
+fn user_of<'a>(
+    tag: &str,
+    spec: &ServiceSpec,
+    before: Option<&'a ServiceSpec>,
+    others: impl Iterator<Item = &'a ServiceSpec>,
+) -> Option<&'a ServiceSpec> {
+    let stack = spec.annotations.labels.get(STACK_LABEL);
+    let of_stack = others.filter(|other| stack.is_some_and(|stack| other.annotations.is_of(stack)));
+    before.into_iter().chain(of_stack).find(|user| pin_of(user, tag).is_some())
+}
+
 /// The image that no registry has, if it got the name after what this node has from a registry. Other nodes get images of
 /// registries for their tasks, which says nothing of what the user wants.
 pub(crate) fn newest_local(copies: &[Copy]) -> Option<&SharedManifest> {
@@ -299,6 +412,10 @@ fn with_digest(image: &str, digest: &str) -> String {
     format!("{}@{digest}", reference::with_default_tag(image))
 }
 
+fn kept_warning(service: &str, tag: &str) -> String {
+    format!("{tag} cannot be looked up in its registry, so {service} gets the image that already runs under that tag")
+}
+
 /// Docker's text (moby `client/service_create.go`).
 fn warning(image: &str) -> String {
     format!(
@@ -334,6 +451,46 @@ mod tests {
         assert_eq!(chosen(&[]), None);
         let (a, b) = (|| copy("a", 1, true, true), || copy("b", 1, true, false));
         assert_eq!(chosen(&[a(), b()]), chosen(&[b(), a()]), "the order of answers makes no difference");
+    }
+
+    fn service(stack: Option<&str>, image: &str) -> ServiceSpec {
+        let mut spec = ServiceSpec {
+            annotations: Default::default(),
+            task: Default::default(),
+            mode: skep_proto::model::ServiceMode::Global,
+            update: None,
+            rollback: None,
+            endpoint: None,
+            order: None,
+            storage: None,
+        };
+        if let Some(stack) = stack {
+            spec.annotations.labels.insert(STACK_LABEL.into(), stack.into());
+        }
+        spec.task.containers.push(ContainerSpec { image: image.into(), ..ContainerSpec::default() });
+        spec
+    }
+
+    #[test]
+    fn without_its_registry_a_service_keeps_its_pin_or_gets_that_of_its_stack() {
+        let others = [
+            service(None, "app:latest@sha256:alone"),
+            service(Some("blog"), "app:latest@sha256:blog"),
+            service(Some("shop"), "app:1@sha256:other-tag"),
+            service(Some("shop"), "app:latest@sha256:shop"),
+        ];
+        let pin = |stack: Option<&str>, present: Option<&str>| {
+            let before = present.map(|image| service(stack, image));
+            let user = user_of("app", &service(stack, "app"), before.as_ref(), others.iter())?;
+            pin_of(user, "app").map(str::to_owned)
+        };
+        let own = "docker.io/library/app:latest@sha256:own";
+        assert_eq!(pin(Some("shop"), Some(own)).as_deref(), Some(own));
+        assert_eq!(pin(None, Some(own)).as_deref(), Some(own));
+        assert_eq!(pin(Some("shop"), None).as_deref(), Some("app:latest@sha256:shop"));
+        assert_eq!(pin(Some("shop"), Some("app:1@sha256:own")).as_deref(), Some("app:latest@sha256:shop"));
+        assert_eq!(pin(Some("wiki"), None), None);
+        assert_eq!(pin(None, Some("app")), None);
     }
 
     #[test]

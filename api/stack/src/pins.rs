@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt, stream};
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_operations::image_pins::{LocalImage, can_be_pinned};
+use skep_operations::image_pins::{LocalImage, can_be_pinned, pin_of};
 use skep_proto::model::Service;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::model::image_transfer::LocalImages;
@@ -83,6 +83,12 @@ impl OpenImages {
                              {image}; to run another image, build, load or pull that tag"
                         ));
                         image.clone_from(pinned);
+                    } else if resolve == ResolveImage::Always
+                        && let Some(present) = state.service_named(name)
+                        && present.spec.annotations.is_of(&wanted.name)
+                        && pin_of(&present.spec, image).is_some()
+                    {
+                        warnings.push(format!("{name} keeps its image, since {image} cannot be looked up"));
                     }
                     continue;
                 };

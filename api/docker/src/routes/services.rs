@@ -152,6 +152,10 @@ async fn update(
         is_own_client(&headers) || privileges.is_some_and(|own| own.privileged.is_some() || own.devices.is_some());
     let mut spec = read(&*control, body, &headers).await?;
     let mut warnings = pin_images(&app, &mut spec, Some(&id), resolve, &headers).await;
+    let has_client_resolved = resolve == Resolve::Never && !rollback && query.resolve_image.is_empty();
+    if has_client_resolved {
+        warnings.extend(app.backend.keep_pins_without_registry(&mut spec, &id).await);
+    }
     warnings.extend(skep_backend::gateway::terms(&spec, &*control.state()));
     warnings.extend(about_settings(&spec).filter(|_| !rollback));
     if !rollback && autoscale::has_any(&spec.annotations.labels) {

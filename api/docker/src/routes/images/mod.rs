@@ -397,7 +397,7 @@ async fn distribution(
     if is_builtin(name) {
         return Err(ApiError::not_found(format!("{name} is built in: it is in no registry and has no digest")));
     }
-    let found = app.backend.distribution(name, registry_auth(&headers)).await?;
+    let found = app.backend.distribution_for_client(name, registry_auth(&headers)).await?;
     Ok(axum::Json(json::Distribution {
         descriptor: json::Descriptor { media_type: found.media_type, digest: found.digest, size: found.size },
         platforms: found
