@@ -80,6 +80,11 @@ says 'published port 15432' skep apply -e staging --wait=ready
 says https://shop-staging.apps.test skep status -e staging
 lacks first skep exec --environment staging db env
 lacks orders skep service --environment staging exec db ls /data
+lacks first skep exec -e staging db env
+lacks orders skep service exec -e staging db ls /data
+staging=set lacks orders skep service run -e staging db ls /data
+colour=red says colour=red skep exec -e staging -e colour db env
+refused 'neither an environment' skep exec -e stagin db env
 password=$(skep env get -e staging PASSWORD)
 skep down -e staging
 says "$password" skep env get -e staging PASSWORD

@@ -1,6 +1,6 @@
 //! Names that the Compose file in the current directory supplies.
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::Value;
 use skep_manifest::compose::service_name;
@@ -18,7 +18,7 @@ pub struct EnvironmentFlag {
     pub environment: Option<String>,
 }
 
-/// For commands in which `-e` sets a variable, as in Docker.
+/// For commands in which `-e` also sets a variable, as in Docker.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LongEnvironmentFlag {
     /// The environment whose services are meant, such as staging [default: production]
@@ -57,6 +57,16 @@ impl EnvironmentFlag {
         self.environment.as_deref().filter(|name| *name != PRODUCTION)
     }
 
+    fn choose(&mut self, name: String) -> anyhow::Result<()> {
+        if let Some(other) = &self.environment
+            && *other != name
+        {
+            bail!("both {other} and {name} are environments: name one, and give a variable as NAME=VALUE");
+        }
+        self.environment = Some(name);
+        Ok(())
+    }
+
     pub fn dotenv(&self) -> String {
         Environment::dotenv(self.own().as_ref())
     }
@@ -74,6 +84,66 @@ impl LongEnvironmentFlag {
     pub fn get(&self) -> EnvironmentFlag {
         EnvironmentFlag { environment: self.environment.clone() }
     }
+
+    /// Takes the name of an environment out of `values`, which are those of `-e`, and returns the chosen environment.
+    /// Any other name without a value gets the client's value, as in Docker.
+    ///
+    /// # Errors
+    /// When two environments are named, or a name may be a mistyped environment. The command would run in production.
+    pub async fn take_from(&self, values: &mut Vec<String>, client: &Client) -> anyhow::Result<EnvironmentFlag> {
+        let mut chosen = self.get();
+        for value in std::mem::take(values) {
+            let is_environment = is_environment(client, &value).await?;
+            let own = if value.contains('=') { None } else { std::env::var(&value).ok() };
+            match ShortFlag::of(value, is_environment, own)? {
+                ShortFlag::Variable(variable) => values.push(variable),
+                ShortFlag::Environment(name) => chosen.choose(name)?,
+            }
+        }
+        Ok(chosen)
+    }
+}
+
+/// What one `-e` of `exec` or `service run` means.
+#[derive(Debug, PartialEq, Eq)]
+enum ShortFlag {
+    Environment(String),
+    Variable(String),
+}
+
+impl ShortFlag {
+    /// `own` is the value of the client's variable of that name.
+    fn of(text: String, is_environment: bool, own: Option<String>) -> anyhow::Result<Self> {
+        if is_environment {
+            return Ok(Self::Environment(text));
+        }
+        if let Some(value) = own {
+            return Ok(Self::Variable(format!("{text}={value}")));
+        }
+        ensure!(
+            environment_name(&text).is_err(),
+            "-e {text} names neither an environment of the project in this directory nor a variable that is set: \
+             write --environment {text} for an environment, or -e {text}=VALUE for a variable"
+        );
+        Ok(Self::Variable(text))
+    }
+}
+
+/// Whether the project in the current directory has an environment of that name.
+async fn is_environment(client: &Client, name: &str) -> anyhow::Result<bool> {
+    let Ok(name) = environment_name(name) else { return Ok(false) };
+    let environment = EnvironmentFlag { environment: Some(name) };
+    let Ok(stack) = of_directory(&environment) else { return Ok(false) };
+    if environment.name().is_none() || environment.is_preview() {
+        return Ok(true);
+    }
+    let unknown = || format!("cannot find out whether -e means the stack {stack}");
+    if super::apply::cluster::last_revision(client, &stack).await.with_context(unknown)?.is_some() {
+        return Ok(true);
+    }
+    // An environment gets its variables before its first apply.
+    let values = super::apply::cluster::values(client, &stack).await.with_context(unknown)?;
+    Ok(!values.variables.is_empty() || std::path::Path::new(&environment.dotenv()).exists())
 }
 
 impl StackFlag {
@@ -184,5 +254,40 @@ pub async fn service(client: &Client, name: &str) -> anyhow::Result<Option<Value
     match client.get::<Value>(&format!("/services/{}", encode(name))).await {
         Err(error) if is_not_found(&error) => Ok(None),
         found => Ok(Some(found?).filter(|found| found["Spec"]["Name"] == name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn meaning(text: &str, is_environment: bool, own: Option<&str>) -> Option<ShortFlag> {
+        ShortFlag::of(text.into(), is_environment, own.map(str::to_owned)).ok()
+    }
+
+    #[test]
+    fn a_name_is_a_variable_only_if_it_is_no_environment() {
+        let staging = Some(ShortFlag::Environment("staging".into()));
+        let variable = |text: &str| Some(ShortFlag::Variable(text.into()));
+        assert_eq!(meaning("staging", true, None), staging);
+        assert_eq!(meaning("staging", true, Some("1")), staging);
+        assert_eq!(meaning("staging=1", false, None), variable("staging=1"));
+        assert_eq!(meaning("debug", false, Some("1")), variable("debug=1"));
+        assert_eq!(meaning("TERM", false, Some("xterm")), variable("TERM=xterm"));
+        assert_eq!(meaning("TERM", false, None), variable("TERM"));
+    }
+
+    #[test]
+    fn a_mistyped_environment_is_refused() {
+        assert_eq!(meaning("stagin", false, None), None);
+    }
+
+    #[test]
+    fn a_command_has_one_environment() {
+        let mut chosen = EnvironmentFlag::default();
+        chosen.choose("staging".into()).unwrap();
+        chosen.choose("staging".into()).unwrap();
+        assert!(chosen.choose(PRODUCTION.into()).is_err());
+        assert_eq!(chosen.name(), Some("staging"));
     }
 }

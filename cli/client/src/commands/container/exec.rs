@@ -37,9 +37,9 @@ pub struct ProcessFlags {
     /// Keys that detach from the command, such as ctrl-a,d
     #[arg(long, default_value = "")]
     detach_keys: String,
-    /// Environment variable, NAME=VALUE; may be repeated
+    /// A variable as NAME=VALUE or NAME, or an environment of the project such as staging; may be repeated
     #[arg(short, long)]
-    env: Vec<String>,
+    pub env: Vec<String>,
     /// File of environment variables, one per line; may be repeated
     #[arg(long)]
     env_file: Vec<PathBuf>,
@@ -60,9 +60,10 @@ pub struct ProcessFlags {
     workdir: Option<String>,
 }
 
-pub async fn run(flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
+pub async fn run(mut flags: ExecFlags, client: &Client) -> anyhow::Result<ExitCode> {
+    let environment = flags.environment.take_from(&mut flags.process.env, client).await?;
     let [container, command @ ..] = flags.container_and_command.as_slice() else { bail!("a container is required") };
-    let Some(service) = project::service_for(client, container, &flags.environment.get()).await? else {
+    let Some(service) = project::service_for(client, container, &environment).await? else {
         return execute(flags.process, container, command, client).await;
     };
     // As with `docker compose exec`.

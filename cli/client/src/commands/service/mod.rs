@@ -176,7 +176,14 @@ impl Action {
 
 #[boxed(?Send)]
 pub async fn run(command: ServiceCommand, client: &Client) -> anyhow::Result<ExitCode> {
-    let (mut action, environment) = (command.action, command.environment.get());
+    let mut action = command.action;
+    let environment = if let Action::Exec(flags) = &mut action {
+        command.environment.take_from(&mut flags.process.env, client).await?
+    } else if let Action::Run(flags) = &mut action {
+        command.environment.take_from(&mut flags.env, client).await?
+    } else {
+        command.environment.get()
+    };
     let takes_whole_names = matches!(action, Action::Create(_) | Action::Ls { .. } | Action::Rm { .. });
     anyhow::ensure!(environment.name().is_none() || !takes_whole_names, "this command takes no --environment");
     let edits = match &action {

@@ -48,7 +48,7 @@ pub struct ExecFlags {
     #[command(flatten)]
     task: TaskChoice,
     #[command(flatten)]
-    process: ProcessFlags,
+    pub(super) process: ProcessFlags,
     /// The service, and the command
     #[arg(required = true, num_args = 2.., trailing_var_arg = true, value_names = ["SERVICE", "COMMAND"])]
     pub(super) service_and_command: Vec<String>,
@@ -66,9 +66,9 @@ pub struct RunFlags {
     /// Program to run instead of the entry point
     #[arg(long)]
     entrypoint: Option<String>,
-    /// Environment variable, NAME=VALUE; may be repeated
+    /// A variable as NAME=VALUE or NAME, or an environment of the project such as staging; may be repeated
     #[arg(short, long)]
-    env: Vec<String>,
+    pub(super) env: Vec<String>,
     /// Connect standard input
     #[arg(short, long)]
     interactive: bool,
