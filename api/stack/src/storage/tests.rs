@@ -329,6 +329,19 @@ fn data_is_not_left_behind_when_its_path_is_renamed_or_its_project_is_moved() {
 }
 
 #[test]
+fn an_apply_closes_the_ports_on_internal_networks_also_with_swarms_life_cycle() {
+    let deploy = "deploy: {restart_policy: {condition: any}, update_config: {parallelism: 2}}";
+    for (is_swarm, expected) in [(false, 0), (true, 1)] {
+        let mut site = Site { is_swarm, ..Site::new() };
+        let service = format!("db: ports: ['5432:5432'], networks: [back], {deploy}");
+        // The helper closes the last brace.
+        site.apply(&[&service], "}\nnetworks: {back: {internal: true}").unwrap();
+        site.cluster.settle();
+        assert_eq!(site.cluster.service("demo_db").endpoint.ports.len(), expected, "{is_swarm}");
+    }
+}
+
+#[test]
 fn files_from_two_directories_do_not_share_a_path_by_its_name() {
     let mut site = Site::new();
     site.apply(&["one: volumes: ['./data:/d']"], "").unwrap();

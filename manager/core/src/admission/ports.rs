@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_cluster::ControlError;
 use skep_proto::labels::DOCUMENT_LABEL;
 use skep_proto::model::service::{Endpoint, PortConfig, PublishMode};
-use skep_proto::model::{Service, ServiceSpec};
+use skep_proto::model::{Dialect, Service, ServiceSpec};
 
 use super::refusal::to_control_error;
 use crate::allocator::owners::{Owner, gateway_ports, number, owners};
@@ -96,6 +96,22 @@ pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
         Owner::NodePort | Owner::Cluster(_) | Owner::Program(..) => Vec::new(),
     });
     services.collect()
+}
+
+/// Whether the ports of a service stay closed because all its networks are internal. That is the rule of Compose. Swarm
+/// publishes the ports of such a service, through the ingress network.
+pub fn are_closed(spec: &ServiceSpec, state: &State) -> bool {
+    let is_internal = |target: &str| {
+        let network = target.parse().ok().and_then(|id| state.networks().get(id));
+        network.or_else(|| state.networks().named(target)).is_some_and(|network| network.spec.internal)
+    };
+    spec.dialect() == Dialect::Compose && has_ports_only_on(spec, is_internal)
+}
+
+/// Whether a service has ports and networks, and `is_internal` holds for each of the networks.
+pub fn has_ports_only_on(spec: &ServiceSpec, is_internal: impl Fn(&str) -> bool) -> bool {
+    let networks = &spec.task.networks;
+    spec.ports().next().is_some() && !networks.is_empty() && networks.iter().all(|one| is_internal(&one.target))
 }
 
 /// Returns the ports of `spec` that open something that `old` has not opened.

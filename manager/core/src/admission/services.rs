@@ -29,7 +29,9 @@ pub fn create(id: ServiceId, spec: ServiceSpec, cause: Cause, state: &State) -> 
 /// Creates or updates a service whose ports all have numbers. They are open at once, before the allocator's round.
 pub fn inherit_ports(new: ServiceId, spec: ServiceSpec, state: &State) -> Result<Change, ControlError> {
     let opened = |mut service: Service| {
-        service.endpoint.ports = service.spec.ports().cloned().collect();
+        if !ports::are_closed(&service.spec, state) {
+            service.endpoint.ports = service.spec.ports().cloned().collect();
+        }
         service
     };
     Ok(match state.services().named(&spec.annotations.name) {

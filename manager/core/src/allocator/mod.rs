@@ -24,6 +24,7 @@ use skep_proto::model::{Cluster, Network, NetworkId, Service};
 
 use self::backlog::Backlog;
 pub(crate) use self::ports::DYNAMIC as DYNAMIC_PORTS;
+use crate::admission::ports::are_closed;
 use crate::reconcile::{Env, Plan, Planner};
 use crate::store::claims::Claims;
 use crate::store::{Change, Group, Kind, Matching, NetworkRef, Reference, State, TaskRow, Touched};
@@ -194,7 +195,11 @@ fn endpoint(
     ports: &mut ports::Ports<'_>,
 ) -> Result<Endpoint, Unavailable> {
     let spec = service.spec.endpoint.clone().unwrap_or_default();
-    let resolved = ports.resolve(service, &spec).ok_or_else(|| Unavailable::Impossible(ports::none_free()))?;
+    let resolved = if are_closed(&service.spec, state) {
+        Vec::new()
+    } else {
+        ports.resolve(service, &spec).ok_or_else(|| Unavailable::Impossible(ports::none_free()))?
+    };
     let mut virtual_ips = Vec::new();
     if spec.mode == EndpointMode::Vip {
         for id in overlay_networks(service.spec.task.networks.iter().map(|n| n.target.as_str())) {
@@ -221,7 +226,10 @@ fn is_allocated(state: &State, service: &Service) -> bool {
         let network = state.networks().get(id).filter(|network| !network.subnets.is_empty());
         network.is_some_and(|network| network.subnets.iter().all(|subnet| has_address(id, subnet)))
     };
+    // A task keeps the ports of its node that it has started with, and a change of networks alone opens or closes them.
+    let publishes = service.spec.ports().next().is_some() && !are_closed(&service.spec, state);
     service.endpoint.spec.as_ref() == Some(&service.spec.endpoint.clone().unwrap_or_default())
+        && service.endpoint.ports.is_empty() != publishes
         && (service.endpoint.spec.as_ref().is_none_or(|s| s.mode != EndpointMode::Vip)
             || overlay_networks(service.spec.task.networks.iter().map(|n| n.target.as_str())).all(has_all))
 }

@@ -88,6 +88,43 @@ fn automatic_ports_start_at_30000_and_are_kept() {
 }
 
 #[test]
+fn a_service_of_compose_publishes_no_port_while_all_its_networks_are_internal() {
+    for mode in [PublishMode::Ingress, PublishMode::Host] {
+        let mut world = World::new().nodes(1);
+        let back = world.add_network_with("back", |spec| spec.internal = true);
+        let front = world.add_network("front");
+        let port = PortConfig {
+            name: String::new(),
+            protocol: Protocol::Tcp,
+            target: 80,
+            published: Some(8080),
+            mode,
+            address: None,
+        };
+        let id = world.add_service("db", ServiceMode::Replicated { replicas: 1 }, |spec| {
+            spec.task.networks = on(back);
+            spec.endpoint = Some(EndpointSpec { ports: vec![port.clone()], ..EndpointSpec::default() });
+        });
+        let published = |world: &mut World| {
+            world.settle();
+            assert_eq!(world.running(id).len(), 1);
+            world.service(id).unwrap().endpoint.ports.clone()
+        };
+        let open = vec![port];
+        assert_eq!(published(&mut world), open, "as in Swarm");
+
+        // It now has the open port that an earlier release has given to a service of Compose.
+        world.update_service(id, |service| service.spec.storage = Some(Box::default()));
+        assert_eq!(published(&mut world), []);
+
+        world.update_service(id, |service| service.spec.task.networks.extend(on(front)));
+        assert_eq!(published(&mut world), open);
+        world.update_service(id, |service| service.spec.task.networks = on(back));
+        assert_eq!(published(&mut world), []);
+    }
+}
+
+#[test]
 fn a_task_on_a_full_network_has_an_error() {
     let mut world = World::new().nodes(1);
     let network = world.add_network("small");

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use skep_proto::command_line::quote;
-use skep_proto::model::ServiceSpec;
 use skep_proto::model::route::Tls;
 use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::model::{Dialect, ServiceSpec};
 
 /// Addresses that are listed at the end of an apply.
 const MAX_ADDRESSES: usize = 8;
@@ -25,6 +25,9 @@ pub fn addresses(wanted: &Wanted) -> Vec<String> {
         lines.extend(urls(spec).map(|url| format!("{name}: {url}")));
         let for_all_hosts = spec.forwarded_routes().filter(|route| route.host.is_empty());
         lines.extend(for_all_hosts.map(|route| format!("{name}: http://ADDRESS-OF-ANY-NODE{}", route.path)));
+        if has_closed_ports(wanted, spec) {
+            continue;
+        }
         for (port, published) in spec.ports().filter_map(|port| Some((port, port.published.filter(|n| *n > 0)?))) {
             lines.push(format!(
                 "{name}: port {published}{}",
@@ -38,6 +41,13 @@ pub fn addresses(wanted: &Wanted) -> Vec<String> {
         lines.push(format!("and {more} more: see `skep route ls` and `skep service ls`"));
     }
     lines
+}
+
+/// Whether the files put a service of Compose only on internal networks.
+fn has_closed_ports(wanted: &Wanted, spec: &ServiceSpec) -> bool {
+    let is_internal = |name: &str| wanted.networks.get(name).is_some_and(|network| network.internal);
+    let networks = &spec.task.networks;
+    spec.dialect() == Dialect::Compose && !networks.is_empty() && networks.iter().all(|one| is_internal(&one.target))
 }
 
 /// The hosts that the services of the files had at the last apply, and that no service of the stack has now.

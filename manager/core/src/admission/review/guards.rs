@@ -114,7 +114,8 @@ fn gaps(spec: &ServiceSpec, state: &State) -> [Option<String>; 4] {
             route.address()
         )
     });
-    let ports = spec.ports().filter(|port| port.protocol == Protocol::Tcp);
+    let is_published = !super::ports::are_closed(spec, state);
+    let ports = spec.ports().filter(|port| is_published && port.protocol == Protocol::Tcp);
     let by_port = ports.filter(|port| !port.address.is_some_and(|address| address.is_loopback())).find_map(|port| {
         let (_, route) = guarded().find(|(_, route)| route.port == port.target)?;
         Some(format!(

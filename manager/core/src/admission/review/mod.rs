@@ -57,7 +57,18 @@ pub fn review(before: Option<&ServiceSpec>, after: Option<&ServiceSpec>, state: 
 }
 
 fn of_ports(review: &mut Review, spec: &ServiceSpec, before: Option<&ServiceSpec>, state: &State) {
-    let (name, added) = (&spec.annotations.name, ports::added(spec, before));
+    let name = &spec.annotations.name;
+    let were_closed = before.is_some_and(|before| ports::are_closed(before, state));
+    if ports::are_closed(spec, state) {
+        if !were_closed || !ports::added(spec, before).is_empty() {
+            review.warnings.push(format!(
+                "service {name}: its ports are not published, because all its networks are internal; to publish them, \
+                 add a network that is not"
+            ));
+        }
+        return;
+    }
+    let added = ports::added(spec, if were_closed { None } else { before });
     review.warnings.extend(added.iter().filter_map(|port| open_database(name, port)));
     let mut seen = BTreeSet::new();
     for (port, owner) in ports::conflicts(spec, before, state) {

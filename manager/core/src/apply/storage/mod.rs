@@ -45,9 +45,11 @@ use skep_proto::model::stack::storage::{Origin, StackStorage, StorageKind, slug}
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::Checkout;
 use skep_proto::model::task::Placement;
-use skep_proto::model::{Node, NodeId, Service, ServiceSpec, TaskState};
+use skep_proto::model::{Dialect, Node, NodeId, Service, ServiceSpec, TaskState};
 use skep_proto::path::{below, overlap};
 use skep_proto::text::listed;
+
+use crate::admission::ports::has_ports_only_on;
 
 /// `last` is the stack at the last apply.
 pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &dyn ClusterState, facts: &Facts, how: How) -> Resolved {
@@ -64,15 +66,27 @@ pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &dyn ClusterState,
     project.follow_devices();
     ties.extend(project.tie_host_network());
     project.place_groups(ties);
+    let internal = internal_networks(wanted, state);
     for member in &mut project.members {
+        // With Swarm's life cycle and its own `update_config`, only the record shows that a service is of a Compose
+        // file, whose internal networks close its ports.
+        let needs_dialect = member.spec.dialect() == Dialect::Swarm
+            && has_ports_only_on(&member.spec, |network| internal.contains(network));
         // A spec without a record would keep the present one.
-        let needs_record = member.record().is_some() || member.storage != ServiceStorage::default();
+        let needs_record = member.record().is_some() || member.storage != ServiceStorage::default() || needs_dialect;
         member.spec.storage = needs_record.then(|| Box::new(member.storage.clone()));
     }
     project.take_over_containers(how, &wanted.directives.inactive);
     project.find_data_left_behind(wanted);
     let services = project.members.into_iter().map(|member| (member.name().to_owned(), member.spec)).collect();
     Resolved { services, ..project.result }
+}
+
+/// The names of the networks that the files or the cluster have as internal.
+fn internal_networks(wanted: &Wanted, state: &dyn ClusterState) -> BTreeSet<String> {
+    let present = state.networks();
+    let specs = present.iter().map(|network| &network.spec).chain(wanted.networks.values());
+    specs.filter(|spec| spec.internal).map(|spec| spec.annotations.name.clone()).collect()
 }
 
 /// Keeps the storage decisions of the present services. Used for rollbacks, `skep stack deploy` and clients of earlier
