@@ -60,7 +60,7 @@ sed 's/name: shop-data/name: "${DATA}"/' compose.yaml >by-variable.yaml
 { cat .env; echo DATA=shop-data; } >.env.copy
 sed 's/x-route: .*/x-route: ${DATA}.test/' compose.yaml >other-host.yaml
 refused 'no longer serve' skep apply -f other-host.yaml --env-file .env.copy --dry-run
-refused 'data of another stack' skep apply -e copy -f by-variable.yaml --stack shop
+refused 'data of another stack' skep apply --force -e copy -f by-variable.yaml --stack shop
 
 echo 'services: {idle: {image: busybox:test, deploy: {replicas: 0}, volumes: [data:/d]}}
 volumes: {data: {name: shop-data}}' >other.yaml

@@ -16,7 +16,7 @@ use skep_backend::state::ClusterState;
 use skep_io::thread::Workers;
 use skep_operations::Surveys;
 use skep_proto::model::feature::Feature;
-use skep_proto::model::stack::plan::{Prune, Refusal};
+use skep_proto::model::stack::plan::{Loss, Prune, Refusal};
 use skep_proto::model::stack::wanted::checkout::FileIdentity;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{NodeId, NodeState};
@@ -79,26 +79,30 @@ impl Resolver<'_> {
         }
         let mut request = Arc::unwrap_or_clone(request);
         request.wanted.services.extend(result.services);
-        let Resolved { notes, refusals, warnings, takeover, empty_starts, node_paths, .. } = result;
+        let Resolved { notes, refusals, warnings, takeover, empty_starts, second_writers, node_paths, .. } = result;
         let mut remarks = Remarks { notes, refusals, warnings, takeover, ..Remarks::default() };
         if let Some(surveys) = self.surveys {
             remarks.losses =
                 node_paths::compare(node_paths, &mut request.wanted, &history, surveys, &*self.state).await;
         }
-        empty_starts.into_iter().for_each(|start| start.add_to(&mut remarks, request.how.force));
+        for start in empty_starts {
+            start.add_to(&mut remarks);
+        }
+        remarks.losses.extend(second_writers);
         if self.limit.is_some() {
             remarks.refusals.extend(remarks.takeover.refusals(&request.wanted.name));
         }
         let unread = facts.replaced.iter().filter(|(_, volumes)| volumes.is_none());
         let unread = Vec::from_iter(unread.map(|(service, _)| service.clone()));
-        if !remarks.takeover.0.is_empty() && !request.how.force {
+        if !remarks.takeover.0.is_empty() {
             let is_built =
                 |name: &&String| request.wanted.services[*name].task.images().any(|image| request.is_unbuilt(image));
-            remarks.refusals.extend(unread.iter().filter(|name| !is_built(name)).map(|name| Refusal {
+            remarks.losses.extend(unread.iter().filter(|name| !is_built(name)).map(|name| Loss {
+                name: name.clone(),
                 about: name.clone(),
-                message: format!(
-                    "the image of {name} cannot be found, so Compose's containers are not stopped for it: build or pull it, \
-                     or add --with-registry-auth or --force"
+                text: format!(
+                    "the image of {name} cannot be found, so it may not start, or start without its data, once Compose's \
+                     containers are stopped: build or pull it, or add --with-registry-auth"
                 ),
             }));
         }
@@ -133,7 +137,7 @@ impl Resolver<'_> {
             if request.wanted.checkout.is_none() && request.how.prune != Prune::Owned {
                 remarks.warnings.push(start.text());
             } else {
-                start.add_to(remarks, request.how.force);
+                start.add_to(remarks);
             }
         }
     }

@@ -112,6 +112,9 @@ impl Site {
         if let Some(start) = resolved.empty_starts.first() {
             return Err(start.text());
         }
+        if let Some(writer) = resolved.second_writers.first() {
+            return Err(writer.text.clone());
+        }
         if let Some(refusal) = resolved.refusals.first() {
             return Err(refusal.message.clone());
         }
@@ -346,6 +349,7 @@ fn files_from_two_directories_do_not_share_a_path_by_its_name() {
     let mut site = Site::new();
     site.apply(&["one: volumes: ['./data:/d']"], "").unwrap();
     site.directory = "/laptop/two";
+    site.how.force = true;
     let refusal = site.apply(&["two: volumes: ['./data:/d']"], "").unwrap_err();
     assert!(
         refusal.starts_with("./data is storage of demo_one already, which was applied from /laptop/demo"),

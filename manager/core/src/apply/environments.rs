@@ -8,30 +8,39 @@ use skep_cluster::apply::History;
 use skep_cluster::stack_storage;
 use skep_cluster::state::ClusterState;
 use skep_proto::model::document::Unreadable;
-use skep_proto::model::stack::plan::Refusal;
+use skep_proto::model::stack::plan::{Loss, Refusal};
 use skep_proto::model::stack::wanted::Wanted;
 
-/// Why an environment would take over another stack, or its data. `--force` overrides these.
-pub fn refusals(wanted: &Wanted, history: &History, state: &dyn ClusterState) -> Result<Vec<Refusal>, Unreadable> {
+/// Why the apply would turn a stack into another one. `--force` overrides this.
+pub fn refusal(wanted: &Wanted, history: &History) -> Option<Refusal> {
     let Some(environment) = wanted.environment() else {
-        return Ok(Vec::from_iter(history.last_wanted().and_then(|last| lost_hosts(wanted, last))));
+        return lost_hosts(wanted, history.last_wanted()?);
     };
-    let (stack, name, mut all) = (&wanted.name, &environment.name, Vec::new());
-    if history.last().is_some_and(|last| last.wanted.environment().is_none()) {
-        let message =
-            format!("the stack {stack} exists, and is no environment: --force turns it into the environment {name}");
-        all.push(Refusal { about: stack.clone(), message });
+    if history.last()?.wanted.environment().is_some() {
+        return None;
     }
-    let (known, others) = (stack_storage::known(state, stack)?.entries, stack_storage::of_others(state, stack));
+    let stack = &wanted.name;
+    let name = &environment.name;
+    let message =
+        format!("the stack {stack} exists, and is no environment: --force turns it into the environment {name}");
+    Some(Refusal { about: stack.clone(), message })
+}
+
+/// The storage of other stacks that an environment would begin to use.
+pub fn shared_storage(wanted: &Wanted, state: &dyn ClusterState) -> Result<Vec<Loss>, Unreadable> {
+    let Some(environment) = wanted.environment() else { return Ok(Vec::new()) };
+    let known = stack_storage::known(state, &wanted.name)?.entries;
+    let others = stack_storage::of_others(state, &wanted.name);
+    let mut all = Vec::new();
     for storage in super::storage::record_after(wanted, state)?.entries {
         let is_among = |entries: &[_]| entries.iter().any(|other| storage.has_data_of(other));
         if is_among(&others) && !is_among(&known) {
-            let message = format!(
-                "{} has the data of another stack: give {name} its own storage, by changing the variable or file that \
-                 names it; --force shares the data",
-                storage.name
+            let text = format!(
+                "{} has the data of another stack, and both would use it: give {} its own storage, by changing the \
+                 variable or file that names it",
+                storage.name, environment.name
             );
-            all.push(Refusal { about: storage.name, message });
+            all.push(Loss { name: storage.name.clone(), text, about: storage.name });
         }
     }
     Ok(all)

@@ -149,8 +149,9 @@ fn whole_plan(
     plan.losses.extend(variables.filter(|loss| !history.is_variable_undone(&loss.name)));
     writers::check(&mut plan, proposal, state);
     if !proposal.how.force {
-        plan.refusals.extend(environments::refusals(wanted, history, state)?);
+        plan.refusals.extend(environments::refusal(wanted, history));
     }
+    plan.losses.extend(environments::shared_storage(wanted, state)?);
     one_offs::complete(&mut plan, wanted, observed, state);
     Ok(plan)
 }

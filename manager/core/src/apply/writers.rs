@@ -11,7 +11,7 @@ use skep_cluster::state::ClusterState;
 use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::container::Mount;
 use skep_proto::model::mount_source::{MountSource, allows_other_writers};
-use skep_proto::model::stack::plan::{Plan, Prune, Refusal, Step};
+use skep_proto::model::stack::plan::{Loss, Plan, Prune, Refusal, Step};
 use skep_proto::model::stack::storage::MountPoint;
 use skep_proto::model::{Dialect, Service, ServiceMode, Task, TaskState};
 
@@ -64,18 +64,13 @@ pub fn check(plan: &mut Plan, proposal: &Proposal<'_>, state: &dyn ClusterState)
         }
     }
     plan.steps.sort_by_key(|step| !matches!(step, Step::RemoveService { name, .. } if first.contains(name)));
-    for refusal in handovers(plan, &new, &wanted.name, state) {
-        if proposal.how.force {
-            plan.notes.push(refusal.message);
-        } else {
-            plan.refusals.push(refusal);
-        }
-    }
+    let second_writers = handovers(plan, &new, &wanted.name, state);
+    plan.losses.extend(second_writers);
 }
 
-/// Refuses to pass storage between two services that both stay. The new writer cannot wait for the old writer's update,
-/// because that update often depends on the new writer.
-fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &dyn ClusterState) -> Vec<Refusal> {
+/// Storage that passes between two services that both stay, which needs consent. The new writer cannot wait for the old
+/// writer's update, because that update often depends on the new writer.
+fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state: &dyn ClusterState) -> Vec<Loss> {
     if new.is_empty() {
         return Vec::new();
     }
@@ -84,7 +79,7 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
         Step::RemoveService { name, .. } => Some((name, None)),
         _ => None,
     }));
-    let refusal = |old: &Arc<Service>| {
+    let loss = |old: &Arc<Service>| {
         let name = &old.spec.annotations.name;
         let next = planned.get(name).copied().unwrap_or(Some(&old.spec.task))?;
         let tasks = live_tasks(state, old);
@@ -92,15 +87,15 @@ fn handovers(plan: &Plan, new: &[(MountPoint, MountSource)], stack: &str, state:
         let taken = |its: MountSource| new.iter().find(|(_, source)| source.overlaps(&its));
         let (MountPoint { service: successor, .. }, source) =
             BTreeSet::from_iter(dropped).into_iter().find_map(taken)?;
-        let message = format!(
+        let text = format!(
             "{successor} would write to {source} while the present tasks of {name} still do: run `skep service rm \
-             {name}` first, which keeps its data; --force runs both"
+             {name}` first, which keeps its data"
         );
-        Some(Refusal { about: successor.clone(), message })
+        Some(Loss { name: successor.clone(), text, about: successor.clone() })
     };
     let is_of_compose =
         |old: &&Arc<Service>| old.spec.dialect() == Dialect::Compose && old.spec.annotations.is_of(stack);
-    state.services().iter().filter(is_of_compose).filter_map(refusal).collect()
+    state.services().iter().filter(is_of_compose).filter_map(loss).collect()
 }
 
 /// The tasks that run or are starting. They may still have a mount that an earlier apply has dropped from the spec.

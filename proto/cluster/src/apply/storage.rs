@@ -30,6 +30,8 @@ pub struct Resolved {
     pub warnings: Vec<String>,
     pub refusals: Vec<Refusal>,
     pub empty_starts: Vec<EmptyStart>,
+    /// Storage that would get a writer beside its present one.
+    pub second_writers: Vec<Loss>,
     pub takeover: Takeover,
     pub node_paths: Vec<NodePath>,
     /// The images for [`Facts::present`], by service.
@@ -96,13 +98,11 @@ pub enum Beside {
 }
 
 impl EmptyStart {
-    /// Adds the empty start to `remarks` as a loss, or as a note if `--force` accepts it.
-    pub fn add_to(self, remarks: &mut Remarks, force: bool) {
-        let (text, Self { service, name, .. }) = (self.text(), self);
-        if force {
-            remarks.notes.push(text);
-        } else if !remarks.losses.iter().any(|known| known.text == text) {
-            remarks.losses.push(Loss { name, text, about: service });
+    /// Adds the empty start to `remarks` as a loss.
+    pub fn add_to(self, remarks: &mut Remarks) {
+        let text = self.text();
+        if !remarks.losses.iter().any(|known| known.text == text) {
+            remarks.losses.push(Loss { name: self.name, text, about: self.service });
         }
     }
 

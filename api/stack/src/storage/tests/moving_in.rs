@@ -59,6 +59,7 @@ fn a_takeover_is_refused_if_it_would_wait_or_run_a_second_database() {
     ] {
         let mut site = beside_container(service, MountSource::Volume("demo_v".into(), String::new()));
         site.put_volume("w1", "demo_v");
+        site.how.force = true;
         let refusal = site.apply(&[line], "v: ").unwrap_err();
         assert!(refusal.starts_with(expected), "{refusal}");
     }

@@ -78,10 +78,10 @@ pub struct ApplyOptions {
     /// Remove nothing, not even what earlier applies of the same files created
     #[arg(long, conflicts_with = "prune")]
     no_prune: bool,
-    /// Undo manual changes, and override the safety checks: storage may then start empty, or get two writers
+    /// Undo manual changes; this accepts no loss of data
     #[arg(long)]
     force: bool,
-    /// Accept the loss that the plan lists under this name: a path, a volume or a variable
+    /// Accept the loss that the plan lists under this name: a path, a volume, a variable, or a second writer
     #[arg(long, value_name = "NAME")]
     accept_loss: Vec<String>,
     /// Send the stored credentials for the images' registries to the nodes that pull them

@@ -33,7 +33,7 @@ impl Project<'_> {
     }
 
     /// Files of one stack may be applied from several directories, each with a `./data` of its own.
-    pub(super) fn refuse_paths_of_other_projects(&mut self, uses: &BTreeMap<String, Use>) {
+    pub(super) fn find_paths_of_other_projects(&mut self, uses: &BTreeMap<String, Use>) {
         let has = |service: &Service, path: &str| {
             let relative = service.spec.storage.iter().flat_map(|storage| &storage.relative);
             let mut written =
@@ -57,16 +57,22 @@ impl Project<'_> {
         };
         let mut directories: BTreeSet<&Path> = own.iter().filter_map(|service| directory(service)).collect();
         directories.insert(Path::new(&self.checkout.directory));
-        let refusal = shared.into_iter().find_map(|(path, one, other)| {
-            let directory = directory(other).filter(|directory| !directories.contains(directory))?;
+        let mut texts = BTreeMap::new();
+        for (path, one, other) in shared {
+            let Some(directory) = directory(other).filter(|directory| !directories.contains(directory)) else {
+                continue;
+            };
+            let Some(member) = one.users.first() else { continue };
             let text = format!(
-                "{path} is storage of {} already, which was applied from {}: rename the path or use another stack, or \
-                 add --force if it is the same folder, or --prune if that service was renamed",
+                "{path} is storage of {} already, which was applied from {}, and both would use one folder: rename the \
+                 path or use another stack, or add --prune if that service was renamed",
                 other.spec.annotations.name,
                 directory.display()
             );
-            Some((*one.users.first()?, text))
-        });
-        refusal.into_iter().for_each(|(member, text)| self.refuse(member, text));
+            texts.entry(path).or_insert((*member, text));
+        }
+        for (path, (member, text)) in texts {
+            self.add_second_writer(member, path, text);
+        }
     }
 }

@@ -147,8 +147,9 @@ impl<'a> Project<'a> {
                 (Some(_), ..) => self.result.warnings.push(format!("{who} is Compose's and keeps running, but cannot \
                  reach the stack's services by their names; --prune stops the containers whose services are not in \
                  the files")),
-                (None, Some(source), Some(member)) if !force => self.refuse(member, format!(
-                    "{who} runs the same image on {source}: stop it, or give its project's name with --stack; --force runs both"
+                (None, Some(source), Some(member)) => self.add_second_writer(member, &container.name, format!(
+                    "{who} runs the same image on {source}, and both would write to it: stop it, or give its project's \
+                     name with --stack"
                 )),
                 (None, Some(source), _) => self.result.warnings.push(format!("{who} writes to {source} too, and keeps running")),
                 (None, None, _) => {}

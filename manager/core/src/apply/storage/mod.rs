@@ -40,7 +40,7 @@ use skep_proto::model::constraint::{self, Constraint};
 use skep_proto::model::container::Mount;
 use skep_proto::model::document::Unreadable;
 use skep_proto::model::service_storage::{Rewrite, ServiceStorage};
-use skep_proto::model::stack::plan::{How, Prune, Refusal};
+use skep_proto::model::stack::plan::{How, Loss, Prune, Refusal};
 use skep_proto::model::stack::storage::{Origin, StackStorage, StorageKind, slug};
 use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::stack::wanted::checkout::Checkout;
@@ -60,7 +60,7 @@ pub fn resolve(wanted: &Wanted, last: Option<&Wanted>, state: &dyn ClusterState,
     project.forget_missing_paths();
     project.add_import_sources();
     project.adopt_storage();
-    project.place_relative_paths(how.force || how.prune == Prune::Labelled);
+    project.place_relative_paths(how.prune == Prune::Labelled);
     let mut ties = project.tie_volumes();
     ties.extend(project.tie_paths());
     project.follow_devices();
@@ -241,6 +241,12 @@ impl<'a> Project<'a> {
 
     fn refuse(&mut self, member: usize, message: String) {
         self.result.refusals.push(Refusal { about: self.members[member].name().to_owned(), message });
+    }
+
+    /// The member would write beside another writer, which the user can accept by `name`.
+    fn add_second_writer(&mut self, member: usize, name: &str, text: String) {
+        let about = self.members[member].name().to_owned();
+        self.result.second_writers.push(Loss { name: name.to_owned(), text, about });
     }
 
     /// Whether the constraints of all these members allow the node.

@@ -56,7 +56,7 @@ impl Project<'_> {
         self.import(&uses, &mut trees);
         self.note_unsent(&uses, &trees);
         if !is_one_project {
-            self.refuse_paths_of_other_projects(&uses);
+            self.find_paths_of_other_projects(&uses);
         }
         (0..self.members.len()).for_each(|member| self.check_missing_paths(member, &trees));
         // In sorted order, a path comes before the paths below it.
