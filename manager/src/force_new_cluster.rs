@@ -31,8 +31,9 @@ const EPOCH_SHIFT: u32 = 20;
 pub type Dropped = (NodeId, String);
 
 /// Copies the state in the folder of `config` into the empty folder `to`, as the state of a cluster whose only manager
-/// is this one. The records of the other managers are removed, so that their certificates are refused. The manager must
-/// not be running. The caller replaces the old folder with the new one.
+/// is this one. The records of the other managers are removed, so that their certificates are refused. This manager may
+/// have been behind, so the nodes count as silent until they report, as after a restore. The manager must not be
+/// running. The caller replaces the old folder with the new one.
 ///
 /// # Errors
 /// When a folder cannot be read or written, or contains no cluster that this node manages.
@@ -45,8 +46,8 @@ pub async fn force_new_cluster(config: &Config, to: &Path, now: Timestamp) -> Re
     replica.publish();
     let disk = Arc::new(open(to)?);
     keys.save(&*disk, config.unlock.as_ref())?;
-    let (changes, dropped) = changes(&store.view(), config)?;
-    write(config, disk, sealer, &mut replica, index, vec![changes], now).await?;
+    let (entries, dropped) = entries(&store.view(), config)?;
+    write(config, disk, sealer, &mut replica, index, entries, now).await?;
     Ok(dropped)
 }
 
@@ -100,10 +101,7 @@ impl Backup {
             manager: Some(membership(config)),
         };
         let (others, dropped) = others(&self.state, config);
-        // What the backup says of the workers is no report.
-        let workers = self.state.nodes().values().filter(|node| !is_manager(node) && node.state == NodeState::Ready);
-        let silent = |node: &Arc<Node>| vec![Change::update(&Node { state: NodeState::Unknown, ..(**node).clone() })];
-        let mut entries = Vec::from_iter(workers.map(silent));
+        let mut entries = silence_workers(&self.state);
         entries.extend(mark(&self.state, config));
         entries.push([Change::create(&own)].into_iter().chain(others).collect());
         write(config, disk, Arc::new(keys.sealer()), &mut self.replica, self.state.index(), entries, now).await?;
@@ -119,14 +117,27 @@ fn membership(config: &Config) -> ManagerMembership {
     ManagerMembership { raft_id: config.raft_id, address: config.advertise }
 }
 
-/// The changes that make this node, which has a record, the only manager.
-fn changes(state: &State, config: &Config) -> Result<(Vec<Change>, Vec<Dropped>), ManagerError> {
+/// The entries that make this node, which has a record, the only manager.
+fn entries(state: &State, config: &Config) -> Result<(Vec<Vec<Change>>, Vec<Dropped>), ManagerError> {
     let own = state.nodes().get(config.node).filter(|_| state.cluster().is_some());
     let mut own = (**own.ok_or(ManagerError::NoState)?).clone();
     own.manager = Some(membership(config));
     own.spec.role = NodeRole::Manager;
+    own.state = NodeState::Unknown;
+    let mut entries = silence_workers(state);
+    // An earlier mark stays. With a new one, this node would count as a node that has returned, and end a drill's mark.
+    if state.restore_mark().is_none() {
+        entries.extend(mark(state, config));
+    }
     let (others, dropped) = others(state, config);
-    Ok(([Change::update(&own)].into_iter().chain(others).collect(), dropped))
+    entries.push([Change::update(&own)].into_iter().chain(others).collect());
+    Ok((entries, dropped))
+}
+
+/// An entry for each worker that is ready. What an older state says of a worker is no report.
+fn silence_workers(state: &State) -> Vec<Vec<Change>> {
+    let workers = state.nodes().values().filter(|node| !is_manager(node) && node.state == NodeState::Ready);
+    workers.map(|node| vec![Change::update(&Node { state: NodeState::Unknown, ..(**node).clone() })]).collect()
 }
 
 /// Adds the mark of a restore, in place of that of an earlier one.
@@ -183,7 +194,50 @@ async fn write(
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::World;
+
     use super::*;
+
+    fn force(world: &mut World, node: NodeId) {
+        let config = Config {
+            node,
+            cluster: world.view().cluster().unwrap().id,
+            raft_id: 1,
+            dir: "raft".into(),
+            advertise: ([192, 0, 2, 1], 2377).into(),
+            unlock: None,
+        };
+        world.pass(std::time::Duration::from_secs(1));
+        for changes in entries(&world.view(), &config).unwrap().0 {
+            let outcomes = world.propose(vec![Group::from(changes)]);
+            assert!(matches!(outcomes[..], [Outcome::Applied { .. }]), "{outcomes:?}");
+        }
+    }
+
+    fn add_node(world: &mut World, name: &str, role: NodeRole) -> NodeId {
+        world.add_node(name, |node| {
+            node.spec.role = role;
+            node.description.cluster_version = CLUSTER_VERSION;
+            if role == NodeRole::Manager {
+                node.manager = Some(ManagerMembership { raft_id: 1, address: ([192, 0, 2, 1], 2377).into() });
+            }
+        })
+    }
+
+    #[test]
+    fn a_forced_cluster_waits_until_each_node_has_reported() {
+        let mut world = World::new();
+        let manager = add_node(&mut world, "m1", NodeRole::Manager);
+        let worker = add_node(&mut world, "w1", NodeRole::Worker);
+        for order in [[manager, worker], [worker, manager]] {
+            force(&mut world, manager);
+            for node in order {
+                assert!(world.view().awaits_nodes());
+                world.update_node(node, |node| node.state = NodeState::Ready);
+            }
+            assert!(!world.view().awaits_nodes());
+        }
+    }
 
     #[test]
     fn a_later_history_is_above_an_earlier_one_whichever_backup_it_continues() {

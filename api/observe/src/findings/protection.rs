@@ -29,8 +29,8 @@ fn paused(overview: &Overview) -> Option<Finding> {
     Some(Finding {
         outcome: Outcome::Failed,
         topic: "state-restored".into(),
-        problem: "No backups are made: the cluster was restored from a backup".into(),
-        cause: "It may be a drill, so it writes to no target until a former worker is back.".into(),
+        problem: "No backups are made: the cluster continues from a backup or from one manager's state".into(),
+        cause: "That state may be old or a drill's, so no target is written until the former workers are back.".into(),
         advice: vec![Advice::command("If it has replaced the old cluster", "skep backup-target resume")],
         since,
         ..Finding::new(Code::BackupsPaused, Object::ManagerState)

@@ -106,7 +106,8 @@ pub fn explain_recovery(overview: &Overview, volume: &str, is_failover: bool) ->
         return Diagnosis {
             short: format!("its volume {volume} may be on node {}, which has not reported yet", node.name()),
             cause:
-                "The managers were restored from a backup. A new volume waits until each node has reported or is down."
+                "After a restore of the managers or --force-new-cluster, a new volume waits until each node has reported \
+                 or is down."
                     .into(),
             advice: vec![start_again(node), Advice::command("Or, if the node is gone for good", remove)],
         };

@@ -54,8 +54,12 @@ pub fn find(overview: &Overview) -> Vec<Finding> {
         return vec![Finding {
             outcome: Outcome::Warning,
             topic: "way-in-restored".into(),
-            problem: "DNS records and the floating address are not kept: the cluster was restored from a backup".into(),
-            cause: "It may be a drill, which must not take the clients of the old cluster.".into(),
+            problem:
+                "DNS records and the floating address are not kept: the cluster continues from a backup or from one \
+                      manager's state"
+                    .into(),
+            cause: "It waits for its former workers, because a drill must not take the clients of the old cluster."
+                .into(),
             advice: vec![Advice::command("If it has replaced the old cluster", "skep backup-target resume")],
             since,
             ..Finding::new(Code::NoWayIn, Object::Cluster)

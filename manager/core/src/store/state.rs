@@ -213,7 +213,8 @@ impl State {
         feature.is_in(self.cluster_version())
     }
 
-    /// The document that marks a cluster whose managers were restored from a backup.
+    /// The document that marks a cluster whose managers were restored from a backup, or dropped by
+    /// `--force-new-cluster`.
     pub fn restore_mark(&self) -> Option<&Arc<Document>> {
         self.documents().named(&restored_path())
     }
