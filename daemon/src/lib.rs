@@ -160,6 +160,12 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         tokio::join!(following, takeovers, protection);
         Ok(())
     }));
+    let watched = swarm.clone();
+    let removal_stop = stop.clone();
+    servers.spawn(erase(async move {
+        watched.watch_removal(removal_stop).await;
+        Ok(())
+    }));
     let addresses = (swarm.clone(), stop.clone());
     servers.spawn(erase(async move {
         addresses.0.keep_resuming(addresses.1.clone()).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use rustix::net::sockopt;
 use skep_agent::executor::files::Files;
+use skep_agent::gateway::Gateway;
 use skep_backend::protection::Repositories;
 use skep_backend::stacks::PinImages;
 use skep_identity::{Dialer, TcpDialer};
@@ -80,6 +81,14 @@ impl Host for NodeServices {
 
     async fn leave_cluster(&self) -> anyhow::Result<()> {
         self.network.leave_cluster().await
+    }
+
+    async fn stop_tasks(&self) {
+        self.containers.stop_tasks(self.config.shutdown_timeout).await;
+        let mut gateway = crate::gateway::NodeGateway::new(&self.config, self.network.clone());
+        if let Err(error) = gateway.apply(&Default::default(), &Default::default()).await {
+            tracing::warn!(%error, "cannot stop the gateway");
+        }
     }
 
     fn agent_parts(&self, node: NodeId, description: NodeDescription, files: Files) -> AgentParts {

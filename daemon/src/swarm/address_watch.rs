@@ -120,7 +120,7 @@ impl NodeSwarm {
     /// Tries again after [`Self::change_address`] failed, unless the node left since then.
     async fn retry(&self, unlock: Option<UnlockKey>, stop: &CancellationToken) -> Result<(), Failed> {
         let _held = self.transition.lock().await;
-        if stop.is_cancelled() || self.member.load().is_some() || self.error.load().is_none() {
+        if stop.is_cancelled() || self.member.load().is_some() || !self.is_resuming() {
             return Ok(());
         }
         let entered = self.try_resume(unlock.clone()).await;

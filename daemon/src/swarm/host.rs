@@ -68,6 +68,9 @@ pub trait Host: Send + Sync + 'static {
 
     async fn leave_cluster(&self) -> anyhow::Result<()>;
 
+    /// Stops the containers of all tasks and the gateway, while no agent runs. Nothing is removed.
+    async fn stop_tasks(&self);
+
     fn agent_parts(&self, node: NodeId, description: NodeDescription, files: Files) -> AgentParts;
 
     /// Starts what else runs while the node is in a cluster, such as the checks that keep its description current.

@@ -34,6 +34,7 @@ use super::host::{AgentParts, Host, Membership};
 use super::manager_role::ManagerRole;
 use super::own_manager::ManagerDialer;
 use super::saved::SavedMembership;
+use super::stand_down::{ANSWER_TIMEOUT, Removed};
 use super::{LEAVE_TIMEOUT, READY_TIMEOUT};
 use crate::gateway::floating::Floating;
 
@@ -84,6 +85,13 @@ impl Member {
         let connections = (connector.clone(), ways);
         let role = Arc::new(ManagerRole::new(root, connections, disk.clone(), Arc::clone(host), saved));
         role.resume(new_cluster, unlock).await?;
+        // Before the agent starts the stored tasks, whose replacements may run elsewhere.
+        if let Some(manager) = role.manager()
+            && let Some(by) = manager.membership().find_removal(&*host.dialer(), ANSWER_TIMEOUT).await
+        {
+            role.stop().await;
+            return Err(Removed { by }.into());
+        }
         let member = Self::around(Arc::clone(&role), root, host, managers, (connector, disk, &detours), joins).await;
         if member.is_err() {
             // The next attempt needs the manager's port and files.

@@ -11,6 +11,7 @@ mod manager_role;
 mod member;
 mod own_manager;
 pub mod saved;
+mod stand_down;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use skep_proto::model::node::{Departure, ManagerMembership};
 use skep_proto::model::{
     Annotations, Clock, Cluster, ClusterId, ClusterSpec, Meta, Node, NodeId, NodeRole, NodeSpec, NodeState,
 };
+use stand_down::Removed;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio_util::sync::CancellationToken;
 
@@ -63,6 +65,8 @@ pub struct NodeSwarm {
     error: ArcSwapOption<String>,
     /// Whether the node is a manager that needs the unlock key.
     locked: AtomicBool,
+    /// Whether [`Self::error`] is that the cluster has removed this manager, which no further attempt changes.
+    has_stood_down: AtomicBool,
     disk: Disk,
     /// Held during each change of the membership. True once the daemon stops.
     transition: Mutex<bool>,
@@ -81,6 +85,7 @@ impl NodeSwarm {
             entered: Notify::new(),
             error: ArcSwapOption::empty(),
             locked: AtomicBool::new(false),
+            has_stood_down: AtomicBool::new(false),
             disk,
             transition: Mutex::new(false),
         }
@@ -95,13 +100,17 @@ impl NodeSwarm {
     /// Repeats a failed [`Self::resume`] until it succeeds, the node leaves, or `stop`: a disk may have been full.
     pub async fn keep_resuming(&self, stop: CancellationToken) {
         let mut pause = RESUME_PAUSES.0;
-        while self.error.load().is_some() && stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+        while self.is_resuming() && stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
             let _held = self.transition.lock().await;
-            if self.error.load().is_some() && self.member.load().is_none() && !stop.is_cancelled() {
+            if self.is_resuming() && self.member.load().is_none() && !stop.is_cancelled() {
                 self.resume_or_record().await;
             }
             pause = RESUME_PAUSES.1.min(pause * 2);
         }
+    }
+
+    fn is_resuming(&self) -> bool {
+        self.error.load().is_some() && !self.has_stood_down.load(Ordering::Acquire)
     }
 
     async fn resume_or_record(&self) {
@@ -129,6 +138,19 @@ impl NodeSwarm {
 
     /// Like [`Self::try_resume`], with these addresses.
     async fn resume_with(&self, saved: SavedMembership, unlock: Option<UnlockKey>) -> anyhow::Result<()> {
+        let entered = self.enter_saved(saved, unlock).await;
+        if let Err(error) = &entered
+            && let Some(removed) = error.downcast_ref::<Removed>()
+        {
+            self.stand_down(*removed).await;
+        }
+        entered
+    }
+
+    async fn enter_saved(&self, saved: SavedMembership, unlock: Option<UnlockKey>) -> anyhow::Result<()> {
+        if let Some(by) = saved.removed_by {
+            return Err(Removed { by }.into());
+        }
         match lock::guard(&self.config.root.join("raft"), unlock.as_ref())? {
             Guard::Locked => {
                 tracing::warn!("this manager is locked until `docker swarm unlock`; its containers continue");
@@ -197,6 +219,7 @@ impl NodeSwarm {
         self.entered.notify_one();
         self.error.store(None);
         self.locked.store(false, Ordering::Release);
+        self.has_stood_down.store(false, Ordering::Release);
         Ok(())
     }
 
@@ -484,10 +507,10 @@ impl Swarm for NodeSwarm {
         if self.is_locked() {
             return Err(ControlError::Locked);
         }
-        let absence = || {
-            self.error
-                .load_full()
-                .map_or(ControlError::NotInSwarm, |error| ControlError::CannotResume(error.to_string()))
+        let absence = || match self.error.load_full() {
+            Some(error) if self.is_resuming() => ControlError::CannotResume(format!("{error}. It keeps trying")),
+            Some(error) => ControlError::CannotResume(error.to_string()),
+            None => ControlError::NotInSwarm,
         };
         self.member.load_full().ok_or_else(absence)?.control()
     }
@@ -554,6 +577,7 @@ impl Swarm for NodeSwarm {
         self.disconnect().await;
         self.error.store(None);
         self.locked.store(false, Ordering::Release);
+        self.has_stood_down.store(false, Ordering::Release);
         self.remove_state().map_err(|error| internal("removing the cluster's files", error))
     }
 }

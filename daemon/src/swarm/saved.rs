@@ -35,6 +35,9 @@ pub struct SavedMembership {
     /// Addresses from the daemon's configuration that the host lost, and that were replaced by others.
     #[serde(default, rename = "left")]
     pub lost_addresses: Vec<IpAddr>,
+    /// The manager that has reported this one as removed. The node then stays out of service until it leaves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removed_by: Option<SocketAddr>,
 }
 
 impl SavedMembership {
@@ -56,6 +59,7 @@ impl SavedMembership {
             advertise_link,
             data_path_link,
             lost_addresses,
+            removed_by: None,
         }
     }
 

@@ -5,6 +5,7 @@
 //! fails half-way, the next one continues.
 
 pub mod admission;
+pub(crate) mod removal;
 pub mod role;
 mod service;
 

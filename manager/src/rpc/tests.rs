@@ -98,6 +98,38 @@ fn who(role: NodeRole) -> Identity {
     Identity { node: NodeId(5), cluster: ClusterId(1), role }
 }
 
+#[tokio::test]
+async fn only_the_expected_member_can_report_that_a_manager_was_removed() {
+    use crate::membership::removal::is_removed_by;
+
+    let net = MemoryNet::default();
+    let identity = authority();
+    let stop = CancellationToken::new();
+    let dropped = identity(NodeRole::Manager);
+    let serve = |live: &LiveIdentity, host: u8| {
+        let address = SocketAddr::from(([10, 0, 0, host], 2377));
+        let server = Server::new(Services::default(), live.clone(), Arc::new(CertificateRoles));
+        tokio::spawn(server.run(net.listen(address), stop.clone()));
+        address
+    };
+    let member = identity(NodeRole::Manager);
+    let address = serve(&member, 1);
+    let dialer = net.dialer("10.0.0.2");
+    let ask = async |address| is_removed_by(&dropped, &*dialer, member.identity().node, address).await;
+
+    assert!(!ask(address).await);
+    member.revoked().insert(dropped.identity().node);
+    assert!(ask(address).await);
+
+    // A worker, the manager of a drill, and a manager of another cluster at the member's address.
+    let others = [identity(NodeRole::Worker), identity(NodeRole::Manager), authority()(NodeRole::Manager)];
+    for (other, host) in others.iter().zip(3..) {
+        other.revoked().insert(dropped.identity().node);
+        assert!(!ask(serve(other, host)).await, "{host}");
+    }
+    stop.cancel();
+}
+
 #[test]
 fn every_method_has_a_rule_and_every_rule_a_method() {
     let (mut methods, mut rules) = (methods(), RULES.iter().map(|(path, _)| (*path).to_owned()).collect::<Vec<_>>());

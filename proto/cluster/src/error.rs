@@ -20,7 +20,7 @@ pub enum ControlError {
     #[error("this node's manager has stopped: {0}. It keeps trying to start; until then use another manager")]
     ManagerStopped(String),
     /// The stored membership cannot be used at present.
-    #[error("this node cannot return to its cluster: {0}. It keeps trying")]
+    #[error("this node cannot return to its cluster: {0}")]
     CannotResume(String),
     #[error(
         "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one."

@@ -322,8 +322,34 @@ fn a_manager_that_lost_the_others_continues_alone_and_refuses_them() {
     assert_eq!(pids(), before, "no container was touched");
     assert_eq!(lab.running("w1", "web").len(), 0, "a worker does not answer for the cluster");
 
-    // A dropped manager is refused, and rejoins like any other node.
+    // The dropped managers elect a leader while they cannot reach the new cluster, and stand down once they can.
+    lab.lab("kill m1").unwrap();
     lab.lab("start m2").unwrap();
+    lab.lab("start m3").unwrap();
+    eventually("the dropped managers have a leader", || lab.docker("m2", "node ls").map(drop));
+    lab.lab("start m1").unwrap();
+    let stands_down = |node: &str| {
+        eventually("a dropped manager stands down", || {
+            let error = lab.docker(node, "info --format {{.Swarm.Error}}")?;
+            ensure!(error.contains("has removed it") && error.contains("swarm leave --force"), "{error}");
+            let running = lab.docker(node, "ps -q")?;
+            ensure!(running.is_empty(), "{running}");
+            Ok(())
+        });
+        assert!(refusal(&lab, node, &["node", "ls"]).contains("has removed it"));
+        assert!(lab.skep(node, "doctor").is_err());
+    };
+    stands_down("m2");
+    stands_down("m3");
+    assert_eq!(pids(), before, "the new cluster keeps its containers");
+
+    // It remembers that, and rejoins like any other node.
+    lab.lab("kill m1").unwrap();
+    lab.lab("kill m2").unwrap();
+    lab.lab("start m2").unwrap();
+    stands_down("m2");
+    lab.lab("start m1").unwrap();
+    wait_for_status(&lab, "m1", "m1", &["Ready=Leader"]);
     lab.docker("m2", "swarm leave --force").unwrap();
     let token = lab.docker("m1", "swarm join-token -q manager").unwrap();
     let remote = format!("{}:2377", lab.address("m1"));

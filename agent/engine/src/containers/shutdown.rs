@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use skep_proto::model::engine::ContainerConfig;
 use tokio::task::JoinSet;
 
 use super::Containers;
@@ -12,15 +13,27 @@ impl Containers {
     /// Stops every container as `docker stop` does, with its own signal and grace period, limited to `longest`. The
     /// restart policies treat these containers as not stopped by a user.
     pub async fn stop_all(&self, longest: Duration) {
+        self.stop_selected(longest, |_| true).await;
+    }
+
+    /// The same for the containers of tasks.
+    pub async fn stop_tasks(&self, longest: Duration) {
+        self.stop_selected(longest, |config| config.task.is_some()).await;
+    }
+
+    async fn stop_selected(&self, longest: Duration, is_selected: fn(&ContainerConfig) -> bool) {
         let mut stopping = JoinSet::new();
-        for entry in self.entries().into_iter().filter(|entry| entry.state().pid != 0) {
+        for entry in self.entries() {
+            if entry.state().pid == 0 || !is_selected(&entry.record().config) {
+                continue;
+            }
             let containers = self.clone();
             stopping.spawn(async move {
                 let record = entry.record();
                 let grace = record.config.spec.stop_grace.unwrap_or(STOP_GRACE).min(longest);
                 if let Err(error) = containers.stop(entry.id, None, Some(grace)).await {
                     tracing::warn!(
-                        container.id = %entry.id, %error, "a container did not stop before the machine's shutdown"
+                        container.id = %entry.id, %error, "a container did not stop"
                     );
                 }
                 entry.update(|r| r.stopped_by_hand = record.stopped_by_hand);

@@ -183,6 +183,9 @@ async fn diagnose_alone(backend: &Backend) -> Result<Diagnosis, BackendError> {
         let advice = "remove the cause; the manager starts again by itself";
         node.checks.insert(0, Check::failed("manager", format!("it has stopped: {reason}"), advice));
     }
+    if let Err(ControlError::CannotResume(reason)) = backend.control() {
+        node.checks.insert(0, Check::failed("membership", format!("it cannot return to its cluster: {reason}"), ""));
+    }
     Ok(Diagnosis { nodes: vec![node], whole: status.node.is_none(), ..Diagnosis::default() })
 }
 

@@ -273,8 +273,8 @@ async fn print_dropped(client: &Client) -> anyhow::Result<()> {
     let info = info(client).await?;
     for manager in info.remote_managers.iter().flatten().filter(|manager| manager.node_id != info.node_id) {
         println!(
-            "Removing manager {} at {}: it must leave with --force and join again. Until then, do not start two of \
-             the removed managers: they would continue as the old cluster.",
+            "Removing manager {} at {}: it stops its tasks when it reaches this node, and must leave with --force and \
+             join again.",
             manager.node_id, manager.addr
         );
     }

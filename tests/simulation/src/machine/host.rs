@@ -127,6 +127,12 @@ impl Host for Boot {
         Ok(())
     }
 
+    async fn stop_tasks(&self) {
+        for task in self.machine.containers.present() {
+            self.machine.containers.kill(task);
+        }
+    }
+
     fn acme(&self) -> Arc<dyn skep_backend::authority::Authority> {
         Arc::new(super::gateway::Acme)
     }

@@ -155,6 +155,9 @@ impl Machine {
         *lock(&self.daemon) = Some(daemon);
         let keeper = skep_stack::protection::Keeper::without_images(swarm.clone(), disk::WORKERS);
         tokio::spawn(keeper.run(stop.clone()));
+        let watched = Arc::clone(&swarm);
+        let removal_stop = stop.clone();
+        tokio::spawn(async move { watched.watch_removal(removal_stop).await });
         swarm.keep_resuming(stop).await;
     }
 
