@@ -312,7 +312,7 @@ impl Cache {
     /// A record that cannot be written is lost at the next start.
     fn save(&self, entry: &CacheEntry) {
         let path = self.path(&entry.id);
-        let write = |path: &Path| file::replace(path, &serde_json::to_vec(entry)?, file::Kind::Cached);
+        let write = |path: &Path| file::replace(path, &serde_json::to_vec(entry)?, file::Kind::Volatile);
         if let Err(error) = write(&path) {
             tracing::warn!(path = %path.display(), %error, "cannot write a record of the build cache");
         }

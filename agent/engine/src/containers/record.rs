@@ -155,7 +155,7 @@ impl Record {
     /// # Errors
     /// As write(2) and rename(2).
     pub fn save(&self, dir: &Path) -> io::Result<()> {
-        file::replace(&dir.join(FILE), &serde_json::to_vec(self)?, Kind::Cached)
+        file::replace(&dir.join(FILE), &serde_json::to_vec(self)?, Kind::Volatile)
     }
 }
 
