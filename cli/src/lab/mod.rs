@@ -14,9 +14,12 @@
 
 mod cluster;
 mod daemons;
+mod disks;
 mod faults;
 mod files;
 mod links;
+mod loop_device;
+mod mounts;
 mod network;
 mod process;
 mod state;
@@ -31,6 +34,8 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
+use disks::Disk;
+pub use disks::{FileSystem, Journal};
 pub use faults::Fault;
 use faults::Target;
 use state::LabState;
@@ -53,6 +58,8 @@ pub struct UpOptions {
     pub shared: Vec<PathBuf>,
     /// Whether disks can be made slow later.
     pub disk_faults: bool,
+    /// The file system of each node's own disk; `None` keeps the nodes' files on the host's disk.
+    pub disks: Option<FileSystem>,
 }
 
 #[derive(Debug)]
@@ -114,6 +121,9 @@ impl Lab {
         network::build(&self.dir, &self.state)?;
         let names: Vec<String> = self.state.nodes.iter().map(|n| n.name.clone()).collect();
         for name in &names {
+            if let Some(file_system) = options.disks {
+                Disk::create(&self.dir, name, file_system).with_context(|| format!("making the disk of {name}"))?;
+            }
             daemons::spawn(&self.dir, &mut self.state, name)?;
         }
         self.state.save(&self.dir)?;
@@ -146,9 +156,15 @@ impl Lab {
         self.state.save(&self.dir)
     }
 
-    /// Simulates a power failure of a node: its processes, mounts, links and namespace are gone, its files stay.
-    pub fn power_off(&mut self, node: &str) -> anyhow::Result<()> {
-        teardown::power_off(&self.dir, &self.state, self.state.node(node)?)?;
+    /// Simulates a power failure of a node: its processes, mounts, links and namespace are gone. A disk of its own
+    /// keeps only what was flushed.
+    pub fn power_off(&mut self, node: &str, journal: Journal) -> anyhow::Result<()> {
+        let known = self.state.node(node)?;
+        ensure!(
+            journal == Journal::Committed || Disk::find(&self.dir, node).is_some(),
+            "{node} has no disk of its own, so it loses no writes: create the lab with `skep lab up --disks ext4`"
+        );
+        teardown::power_off(&self.dir, &self.state, known, journal)?;
         self.state.node_mut(node)?.process = None;
         self.state.save(&self.dir)
     }
@@ -164,12 +180,17 @@ impl Lab {
             None => self.state.nodes.iter().filter(|n| !daemons::is_running(n)).map(|n| n.name.clone()).collect(),
         };
         if !network::has_bridge(&self.state)? {
-            self.state.nodes.iter().try_for_each(|node| teardown::power_off(&self.dir, &self.state, node))?;
+            for node in &self.state.nodes {
+                teardown::power_off(&self.dir, &self.state, node, Journal::Committed)?;
+            }
             network::build_bridge(&self.dir, &self.state)?;
             faults::restore(&self.dir, &mut self.state)?;
         }
         for name in &names {
             let known = self.state.node(name)?;
+            if let Some(disk) = Disk::find(&self.dir, name) {
+                disk.mount()?;
+            }
             if !network::has_node(&self.dir, known) {
                 network::connect_node(&self.dir, &self.state, known)?;
                 faults::reconnect(&self.dir, &mut self.state)?;

@@ -128,7 +128,7 @@ impl LabState {
     /// Writes the file atomically.
     pub fn save(&self, dir: &Path) -> anyhow::Result<()> {
         let path = Self::path(dir);
-        file::replace(&path, &serde_json::to_vec_pretty(self)?, Kind::Volatile)
+        file::replace(&path, &serde_json::to_vec_pretty(self)?, Kind::Durable)
             .with_context(|| format!("writing {}", path.display()))
     }
 

@@ -88,6 +88,17 @@ pub fn continue_flush(listener: BorrowedFd<'_>, id: u64) {
     unsafe { libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw mut answer) };
 }
 
-fn check(result: libc::c_int) -> std::io::Result<libc::c_int> {
+/// Makes ext4 or XFS refuse all further writes, without writing the content of files (ioctl_xfs_goingdown(2), which ext4
+/// implements too).
+pub fn shut_down(file_system: &File, commits_journal: bool) -> std::io::Result<()> {
+    const GOING_DOWN: libc::Ioctl = libc::_IOR::<u32>(b'X' as u32, 125);
+    const LOG_FLUSH: u32 = 1;
+    const NO_LOG_FLUSH: u32 = 2;
+    let flags = if commits_journal { LOG_FLUSH } else { NO_LOG_FLUSH };
+    // SAFETY: the request reads one `u32`.
+    check(unsafe { libc::ioctl(file_system.as_raw_fd(), GOING_DOWN, &raw const flags) }).map(drop)
+}
+
+pub fn check(result: libc::c_int) -> std::io::Result<libc::c_int> {
     if result < 0 { Err(std::io::Error::last_os_error()) } else { Ok(result) }
 }

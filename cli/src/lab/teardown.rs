@@ -13,9 +13,10 @@ use anyhow::{Context, bail};
 use rustix::mount::UnmountFlags;
 use rustix::process::{Pid, Signal};
 
+use super::disks::{self, Disk, Journal};
 use super::links::Links;
-use super::network;
 use super::state::{LabState, NodeState};
+use super::{mounts, network};
 
 /// A killed process may first wait for the disk: the last user of an overlay flushes the file system below it.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,13 +36,29 @@ pub fn run(dir: &Path, state: &LabState) -> anyhow::Result<()> {
     remove_files(dir, state)
 }
 
-/// Simulates a power failure: only the node's files stay. Can be repeated.
-pub fn power_off(dir: &Path, state: &LabState, node: &NodeState) -> anyhow::Result<()> {
-    let (home, namespace) = (dir.join(&node.name), network::namespace_path(dir, &node.name));
+/// Simulates a power failure: only the node's files stay, and on a disk of its own only what was flushed. Can be
+/// repeated.
+pub fn power_off(dir: &Path, state: &LabState, node: &NodeState, journal: Journal) -> anyhow::Result<()> {
+    let home = dir.join(&node.name);
+    let namespace = network::namespace_path(dir, &node.name);
     let cgroup = format!("{}/{}", state.cgroup(), node.name);
-    LabProcesses { dir: &home, namespaces: vec![namespace.clone()], cgroup: cgroup.clone() }.kill_processes()?;
+    let processes = LabProcesses { dir: &home, namespaces: vec![namespace.clone()], cgroup: cgroup.clone() };
+    let disk = Disk::find(dir, &node.name);
+    let mut dead = None;
+    if let Some(disk) = &disk {
+        // Running processes would see the disk fail, and ending ones would flush it with their overlays.
+        processes.stop_processes();
+        dead = disk.cut_power(journal)?;
+    }
+    processes.kill_processes()?;
     network::disconnect_node(dir, node)?;
     unmount_below(&home)?;
+    if let Some(dead) = dead {
+        dead.remove()?;
+    }
+    if let Some(disk) = &disk {
+        disk.mount()?;
+    }
     unmount(&namespace)?;
     remove_cgroups(&cgroup)?;
     // On a real machine, this directory is a tmpfs.
@@ -71,10 +88,31 @@ impl LabProcesses<'_> {
         }
     }
 
+    fn namespace_inodes(&self) -> BTreeSet<u64> {
+        self.namespaces.iter().filter_map(|path| fs::metadata(path).ok()).map(|m| m.st_ino()).collect()
+    }
+
+    /// Sends SIGSTOP to all processes. Repeats the search until it finds no new one.
+    fn stop_processes(&self) {
+        let namespaces = self.namespace_inodes();
+        let mut stopped = Vec::new();
+        loop {
+            let mut found = self.processes(&namespaces);
+            found.retain(|pid| !stopped.contains(pid));
+            if found.is_empty() {
+                return;
+            }
+            for pid in found {
+                // Errors are ignored: the process may have ended already.
+                let _ = rustix::process::kill_process(pid, Signal::STOP);
+                stopped.push(pid);
+            }
+        }
+    }
+
     /// Kills all processes. Repeats the search, because a dying process may have started others.
     fn kill_processes(&self) -> anyhow::Result<()> {
-        let namespaces: BTreeSet<u64> =
-            self.namespaces.iter().filter_map(|path| fs::metadata(path).ok()).map(|m| m.st_ino()).collect();
+        let namespaces = self.namespace_inodes();
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let found = self.processes(&namespaces);
@@ -133,7 +171,7 @@ fn is_daemon_of(command_line: &[u8], dir: &Path) -> bool {
 
 /// Unmounts everything below a directory, the innermost first.
 fn unmount_below(dir: &Path) -> anyhow::Result<()> {
-    let mut points = mount_points_below(dir)?;
+    let mut points = mounts::points_below(dir)?;
     points.sort_by_key(|p| std::cmp::Reverse(p.as_os_str().len()));
     points.iter().try_for_each(|point| unmount(point))
 }
@@ -144,19 +182,6 @@ fn unmount(point: &Path) -> anyhow::Result<()> {
         Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => Ok(()),
         Err(error) => Err(error).with_context(|| format!("unmounting {}", point.display())),
     }
-}
-
-/// Mount points from `mountinfo` (proc(5), field 5), which has octal escapes.
-fn mount_points_below(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let table = fs::read_to_string("/proc/self/mountinfo")?;
-    let points = table.lines().filter_map(|line| line.split(' ').nth(4)).map(|field| PathBuf::from(unescape(field)));
-    Ok(points.filter(|p| p.starts_with(dir) && p != dir).collect())
-}
-
-fn unescape(field: &str) -> String {
-    ["\\040 ", "\\011\t", "\\012\n", "\\134\\"]
-        .iter()
-        .fold(field.to_owned(), |text, rule| text.replace(&rule[..4], &rule[4..]))
 }
 
 /// Removes the lab's cgroups from every hierarchy. Retries, because a cgroup is empty only some time after its
@@ -193,7 +218,7 @@ fn remove_cgroup_tree(path: &Path) -> anyhow::Result<()> {
 
 /// Removes the lab's files, the state file last, and the directory if it is then empty.
 fn remove_files(dir: &Path, state: &LabState) -> anyhow::Result<()> {
-    let homes = state.nodes.iter().map(|n| dir.join(&n.name)).chain([dir.join("netns")]);
+    let homes = state.nodes.iter().map(|n| dir.join(&n.name)).chain([dir.join("netns"), disks::folder(dir)]);
     for path in homes.filter(|p| p.exists()) {
         fs::remove_dir_all(&path).with_context(|| format!("removing {}", path.display()))?;
     }
@@ -219,10 +244,5 @@ mod tests {
         assert!(!is_daemon_of(&line(&["skep", "-H", "unix:///tmp/lab/m1/docker.sock", "events"]), dir));
         assert!(!is_daemon_of(&line(&["skep", "apply", "-f", "/tmp/lab/compose.yml"]), dir));
         assert!(!is_daemon_of(&line(&["vim", "/tmp/lab/m1/daemon.log"]), dir));
-    }
-
-    #[test]
-    fn escapes_of_mountinfo_are_undone() {
-        assert_eq!(unescape("/a\\040b\\134c"), "/a b\\c");
     }
 }

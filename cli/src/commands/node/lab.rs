@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use skep_proto::units::{format_duration, parse_duration};
 
-use crate::lab::{Fault, Lab, UpOptions};
+use crate::lab::{Fault, FileSystem, Journal, Lab, UpOptions};
 
 /// Run a whole cluster on this machine: real daemons, each in a network namespace
 #[derive(Debug, Args)]
@@ -56,6 +56,9 @@ enum Action {
         /// Intercept the disk flushes of all nodes; `slow-disk` needs this
         #[arg(long)]
         disk_faults: bool,
+        /// Give each node a disk of its own with this file system, so that `power-off` loses unflushed writes
+        #[arg(long, value_name = "FILE_SYSTEM")]
+        disks: Option<FileSystem>,
     },
     /// Kill the daemon of a node with SIGKILL; its containers continue
     Kill {
@@ -64,11 +67,14 @@ enum Action {
         #[command(flatten)]
         location: Location,
     },
-    /// Simulate a power failure of a node: it loses its processes, mounts and links, but not its files; `start` boots
-    /// it
+    /// Simulate a power failure of a node: it loses its processes, mounts and links, and in a lab with `--disks` its
+    /// unflushed writes; `start` boots it
     PowerOff {
         /// The node
         node: String,
+        /// Also undo the creations, renames and removals of files that nothing has flushed; the lab must have `--disks`
+        #[arg(long)]
+        lose_journal: bool,
         #[command(flatten)]
         location: Location,
     },
@@ -195,6 +201,7 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
             separate_files,
             share,
             disk_faults,
+            disks,
         } => {
             let options = UpOptions {
                 managers,
@@ -206,12 +213,16 @@ pub fn run(command: LabCommand) -> anyhow::Result<ExitCode> {
                 separate_files,
                 shared: share,
                 disk_faults,
+                disks,
             };
             let lab = Lab::up(&location.dir, &options)?;
             lab.print_summary();
         }
         Action::Kill { node, location } => Lab::open(&location.dir)?.kill(&node)?,
-        Action::PowerOff { node, location } => Lab::open(&location.dir)?.power_off(&node)?,
+        Action::PowerOff { node, lose_journal, location } => {
+            let journal = if lose_journal { Journal::Lost } else { Journal::Committed };
+            Lab::open(&location.dir)?.power_off(&node, journal)?;
+        }
         Action::Start { node, location } => Lab::open(&location.dir)?.start(node.as_deref())?,
         Action::Cut { a, b, location } => Lab::open(&location.dir)?.cut(&a, b.as_deref())?,
         Action::SlowDisk { node, by, location } => {
