@@ -1,5 +1,8 @@
 //! Records on disk: a format number, then the value in postcard. A record is written to a temporary file and renamed,
 //! so that a reader sees either the old or the new one.
+//!
+//! No record here is the only copy of anything: the daemon requests its bridges again, and the managers send their view
+//! again. A record that cannot be read therefore counts as missing.
 
 use std::fs;
 use std::io;
@@ -8,6 +11,7 @@ use std::path::Path;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use skep_io::file::{self, Kind};
 
 use crate::error::NetworkError;
 
@@ -17,93 +21,81 @@ const FORMAT: u16 = 1;
 /// Bytes that postcard cannot decode.
 pub type Malformed = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
 
+/// Writes a record without a flush.
 pub fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
     write_with(path, value, &[]).map(drop)
 }
 
-/// Writes a record with a trailer after the value; returns its size in bytes.
+/// Like [`write`], with a trailer after the value; returns the record's size in bytes.
 pub fn write_with<T: Serialize>(path: &Path, value: &T, trailer: &[u8]) -> Result<usize, NetworkError> {
-    replace(path, value, trailer, |temporary| fs::rename(temporary, path))
-}
-
-/// Writes a record that changes often and is of no use after a reboot. A power failure may leave an empty file.
-///
-/// When a rename replaces a file, ext4 and Btrfs write the new one to disk at once (ext4(5), `auto_da_alloc`). An
-/// exchange is just as atomic, and stays in the page cache.
-pub fn write_volatile<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
-    let exchange = |temporary: &Path| match renameat_with(CWD, temporary, CWD, path, RenameFlags::EXCHANGE) {
-        Ok(()) => fs::remove_file(temporary),
-        // It is the first record, or the file system cannot exchange files.
-        Err(_) => fs::rename(temporary, path),
-    };
-    replace(path, value, &[], exchange).map(drop)
-}
-
-fn replace<T: Serialize>(
-    path: &Path,
-    value: &T,
-    trailer: &[u8],
-    put_in_place: impl FnOnce(&Path) -> io::Result<()>,
-) -> Result<usize, NetworkError> {
-    let failed = |source| NetworkError::Record { step: "write", path: path.display().to_string(), source };
-    let mut bytes = FORMAT.to_le_bytes().to_vec();
-    postcard::to_extend(value, &mut bytes).map_err(|error| failed(io::Error::other(error)))?;
+    let mut bytes = encode(path, value)?;
     bytes.extend(trailer);
-    let temporary = path.with_extension("new");
-    // No sync: after a power failure the kernel's part of the state is lost as well, and both are rebuilt.
-    let written = fs::write(&temporary, &bytes).and_then(|()| put_in_place(&temporary));
-    // A full disk leaves an empty file, which nothing would remove later.
-    written.inspect_err(|_| _ = fs::remove_file(&temporary)).map_err(failed)?;
+    file::replace(path, &bytes, Kind::Volatile).map_err(|source| write_error(path, source))?;
     Ok(bytes.len())
 }
 
-/// Reads a record; `None` when there is none.
-///
-/// # Errors
-/// [`NetworkError::Record`], with `InvalidData` when the file is damaged or has another format.
-pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, NetworkError> {
-    Ok(read_with::<T, ()>(path)?.map(|(value, ())| value))
+/// Writes and flushes a record that rarely changes, unless the file has this value already.
+pub fn write_durable<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
+    let bytes = encode(path, value)?;
+    if fs::read(path).is_ok_and(|stored| stored == bytes) {
+        return Ok(());
+    }
+    file::replace(path, &bytes, Kind::Durable).map_err(|source| write_error(path, source))
 }
 
-/// Reads what [`write_volatile`] wrote; `None` when there is no record, or a power failure has emptied it.
-pub fn read_volatile<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, NetworkError> {
-    if fs::metadata(path).is_ok_and(|file| file.len() == 0) { Ok(None) } else { read(path) }
+/// Like [`write`], for a record that changes with each container.
+///
+/// When a rename replaces a file, ext4 and Btrfs write the new one to disk at once (ext4(5), `auto_da_alloc`). An
+/// exchange is just as atomic, and stays in the page cache.
+pub fn write_by_exchange<T: Serialize>(path: &Path, value: &T) -> Result<(), NetworkError> {
+    let temporary = path.with_extension("new");
+    let exchange = |()| match renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE) {
+        Ok(()) => fs::remove_file(&temporary),
+        // It is the first record, or the file system cannot exchange files.
+        Err(_) => fs::rename(&temporary, path),
+    };
+    let written = fs::write(&temporary, encode(path, value)?).and_then(exchange);
+    // A full disk leaves an empty file, which nothing would remove later.
+    written.inspect_err(|_| _ = fs::remove_file(&temporary)).map_err(|source| write_error(path, source))
+}
+
+fn encode<T: Serialize>(path: &Path, value: &T) -> Result<Vec<u8>, NetworkError> {
+    let mut bytes = FORMAT.to_le_bytes().to_vec();
+    postcard::to_extend(value, &mut bytes).map_err(|error| write_error(path, io::Error::other(error)))?;
+    Ok(bytes)
+}
+
+fn write_error(path: &Path, source: io::Error) -> NetworkError {
+    NetworkError::Record { step: "write", path: path.display().to_string(), source }
+}
+
+/// Reads a record; `None` when there is none, or it cannot be read.
+pub fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    read_with::<T, ()>(path).map(|(value, ())| value)
 }
 
 /// Reads a record that was written as a pair. A record from an older daemon has only the first value; the second one is
 /// then the default. Older daemons read the first value and ignore the rest.
-pub fn read_with<T: DeserializeOwned, U: DeserializeOwned + Default>(
-    path: &Path,
-) -> Result<Option<(T, U)>, NetworkError> {
-    Ok(read_parts::<T, U, ()>(path)?.map(|(value, more, ())| (value, more)))
+pub fn read_with<T: DeserializeOwned, U: DeserializeOwned + Default>(path: &Path) -> Option<(T, U)> {
+    read_as(path, |bytes| {
+        let (first, mut rest) = postcard::take_from_bytes(bytes)?;
+        Ok((first, next_part(&mut rest)?))
+    })
 }
 
-/// Reads a record that was written in three parts. Records from older daemons may lack the last ones.
-pub fn read_parts<T, U, V>(path: &Path) -> Result<Option<(T, U, V)>, NetworkError>
-where
-    T: DeserializeOwned,
-    U: DeserializeOwned + Default,
-    V: DeserializeOwned + Default,
-{
-    read_as(path, parts)
-}
-
-/// Reads a record with a custom parser.
-pub fn read_as<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, Malformed>) -> Result<Option<T>, NetworkError> {
-    let failed = |source| NetworkError::Record { step: "read", path: path.display().to_string(), source };
-    let bytes = match fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(failed(error)),
+/// Like [`read`], with a custom parser.
+pub fn read_as<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T, Malformed>) -> Option<T> {
+    let reason = match fs::read(path) {
+        Ok(bytes) => match bytes.strip_prefix(&FORMAT.to_le_bytes()).map(parse) {
+            Some(Ok(value)) => return Some(value),
+            Some(Err(error)) => error.to_string(),
+            None => format!("it does not begin with the format number {FORMAT}"),
+        },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
+        Err(error) => error.to_string(),
     };
-    let damaged = |text: String| failed(io::Error::new(io::ErrorKind::InvalidData, text));
-    match bytes.split_at_checked(2) {
-        Some((format, rest)) if format == FORMAT.to_le_bytes() => {
-            parse(rest).map(Some).map_err(|error| damaged(error.to_string()))
-        }
-        Some((format, _)) => Err(damaged(format!("format {}", u16::from_le_bytes([format[0], format[1]])))),
-        None => Err(damaged("too short".into())),
-    }
+    tracing::warn!(path = %path.display(), reason, "cannot read a record of the network; its content is rebuilt");
+    None
 }
 
 /// Takes the next part of a record; the default when an older daemon wrote no such part.
@@ -114,16 +106,6 @@ pub fn next_part<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> Result<T, M
     let (part, left) = postcard::take_from_bytes(rest)?;
     *rest = left;
     Ok(part)
-}
-
-fn parts<T, U, V>(bytes: &[u8]) -> Result<(T, U, V), Malformed>
-where
-    T: DeserializeOwned,
-    U: DeserializeOwned + Default,
-    V: DeserializeOwned + Default,
-{
-    let (first, mut rest) = postcard::take_from_bytes(bytes)?;
-    Ok((first, next_part(&mut rest)?, next_part(&mut rest)?))
 }
 
 /// Deletes a record, if it exists.
@@ -141,32 +123,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volatile_record_is_replaced_without_leftovers_and_may_be_empty() {
+    fn an_exchanged_record_is_replaced_without_leftovers() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a");
         for value in [vec![1u32, 2], vec![3]] {
-            write_volatile(&path, &value).unwrap();
-            assert_eq!(read_volatile(&path).unwrap(), Some(value));
+            write_by_exchange(&path, &value).unwrap();
+            assert_eq!(read(&path), Some(value));
             assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
         }
-        fs::write(&path, []).unwrap();
-        assert_eq!(read_volatile::<Vec<u32>>(&path).unwrap(), None);
     }
 
     #[test]
-    fn a_record_is_read_back_and_a_damaged_one_is_an_error() {
+    fn a_record_is_read_back_and_a_damaged_one_counts_as_missing() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a");
-        assert_eq!(read::<Vec<u32>>(&path).unwrap(), None);
+        assert_eq!(read::<Vec<u32>>(&path), None);
         write(&path, &vec![1u32, 2]).unwrap();
-        assert_eq!(read::<Vec<u32>>(&path).unwrap(), Some(vec![1, 2]));
-        assert_eq!(read_with::<Vec<u32>, u8>(&path).unwrap(), Some((vec![1, 2], 0)));
-        write(&path, &(vec![1u32, 2], 7u8)).unwrap();
-        assert_eq!(read_with::<Vec<u32>, u8>(&path).unwrap(), Some((vec![1, 2], 7)));
-        assert_eq!(read::<Vec<u32>>(&path).unwrap(), Some(vec![1, 2]));
-        fs::write(&path, [1, 0, 9]).unwrap();
-        assert!(read::<Vec<u32>>(&path).is_err());
-        fs::write(&path, [7, 0, 0]).unwrap();
-        assert!(read::<Vec<u32>>(&path).is_err());
+        assert_eq!(read::<Vec<u32>>(&path), Some(vec![1, 2]));
+        assert_eq!(read_with::<Vec<u32>, u8>(&path), Some((vec![1, 2], 0)));
+        write_durable(&path, &(vec![1u32, 2], 7u8)).unwrap();
+        assert_eq!(read_with::<Vec<u32>, u8>(&path), Some((vec![1, 2], 7)));
+        assert_eq!(read::<Vec<u32>>(&path), Some(vec![1, 2]));
+        for damaged in [&[][..], &[1, 0, 9], &[0, 0, 0], &[7, 0, 0]] {
+            fs::write(&path, damaged).unwrap();
+            assert_eq!(read::<Vec<u32>>(&path), None);
+        }
     }
 }

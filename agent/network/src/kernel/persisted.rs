@@ -70,8 +70,8 @@ impl PersistedSandbox {
         )
     }
 
-    /// Reads a record; `None` when there is none.
-    pub fn read(path: &Path) -> Result<Option<Self>, NetworkError> {
+    /// Reads a record; `None` when there is none, or it is damaged.
+    pub fn read(path: &Path) -> Option<Self> {
         record::read_as(path, |bytes| {
             let (mut persisted, mut rest) = postcard::take_from_bytes::<Self>(bytes)?;
             record::next_part::<Ipv6Part>(&mut rest)?.complete(&mut persisted.record);
@@ -139,13 +139,13 @@ impl LastKnownCluster {
         record::write(path, &(v4, v6, more, bound))
     }
 
-    /// Reads the node's record; the default when there is none.
-    pub fn read(path: &Path) -> Result<Self, NetworkError> {
+    /// Reads the node's record; the default when there is none, or it is damaged.
+    pub fn read(path: &Path) -> Self {
         let persisted: Option<(PersistedV4, PersistedV6, PersistedExtra, PersistedBound)> =
             record::read_as(path, |bytes| {
                 let (v4, mut rest) = postcard::take_from_bytes(bytes)?;
                 Ok((v4, record::next_part(&mut rest)?, record::next_part(&mut rest)?, record::next_part(&mut rest)?))
-            })?;
+            });
         let (v4, v6, mut more, bound) = persisted.unwrap_or_default();
         let mut peers: BTreeMap<u16, Underlay> = BTreeMap::new();
         for (index, address) in v4.peers {
@@ -163,7 +163,7 @@ impl LastKnownCluster {
             .into_iter()
             .map(|(port, (target, tasks, twins))| (port, Arc::new(Published { target, tasks, twins })));
         let ingress = v4.ingress.into_iter().map(published).chain(bound).collect();
-        Ok(Self { index: v4.index, underlay, peers, ipv4_only: more.ipv4_only, mesh: more.mesh, ingress })
+        Self { index: v4.index, underlay, peers, ipv4_only: more.ipv4_only, mesh: more.mesh, ingress }
     }
 }
 
@@ -181,30 +181,30 @@ mod tests {
         let path = folder.path().join("one.record");
         let persisted = PersistedSandbox { record: record.clone(), dns };
         record::write(&path, &persisted).unwrap();
-        assert_eq!(PersistedSandbox::read(&path).unwrap(), Some(persisted));
+        assert_eq!(PersistedSandbox::read(&path), Some(persisted));
         record.spec.bridges[0].address6 = Some("fd00::2".parse().unwrap());
         record.links[0].address6 = Some("fd00::2/64".parse().unwrap());
         record.links[0].gateway6 = Some("fd00::1".parse().unwrap());
         // Format from before port ranges.
         let persisted = PersistedSandbox { record, dns };
         record::write(&path, &(&persisted, Ipv6Part::of(&persisted.record))).unwrap();
-        assert_eq!(PersistedSandbox::read(&path).unwrap(), Some(persisted.clone()));
+        assert_eq!(PersistedSandbox::read(&path), Some(persisted.clone()));
         let mut persisted = persisted;
         persisted.record.spec.ranges = [(0, 8010)].into();
         // Format from before links.
         record::write(&path, &(&persisted, Ipv6Part::of(&persisted.record), &persisted.record.spec.ranges)).unwrap();
-        assert_eq!(PersistedSandbox::read(&path).unwrap(), Some(persisted.clone()));
+        assert_eq!(PersistedSandbox::read(&path), Some(persisted.clone()));
         let network = crate::spec::LinkKind::Bridge("back".into());
         persisted.record.spec.links = vec![crate::spec::NameLink { network, name: "web".into(), alias: "db".into() }];
         persisted.write(&path).unwrap();
-        assert_eq!(PersistedSandbox::read(&path).unwrap(), Some(persisted));
+        assert_eq!(PersistedSandbox::read(&path), Some(persisted));
     }
 
     #[test]
     fn the_node_record_has_both_ip_versions_and_older_formats_are_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.record");
-        assert_eq!(LastKnownCluster::read(&path).unwrap(), LastKnownCluster::default());
+        assert_eq!(LastKnownCluster::read(&path), LastKnownCluster::default());
         let (v4, v6) = (Some(Ipv4Addr::new(192, 0, 2, 1)), Some("2001:db8::1".parse().unwrap()));
         let all = LastKnownCluster {
             index: Some(7),
@@ -221,19 +221,19 @@ mod tests {
                 .collect(),
         };
         all.write(&path).unwrap();
-        assert_eq!(LastKnownCluster::read(&path).unwrap(), all);
+        assert_eq!(LastKnownCluster::read(&path), all);
         // Format from before the list of nodes without IPv6. Such a daemon also reads the current format.
         record::write(&path, &(PersistedV4::default(), PersistedV6 { underlay: v6, ..PersistedV6::default() }))
             .unwrap();
-        let read = LastKnownCluster::read(&path).unwrap();
+        let read = LastKnownCluster::read(&path);
         assert_eq!((read.underlay.v6, read.ipv4_only, read.mesh), (v6, BTreeSet::new(), MeshTransport::default()));
         all.write(&path).unwrap();
-        let (earlier, _) = record::read_with::<PersistedV4, PersistedV6>(&path).unwrap().unwrap();
+        let (earlier, _) = record::read_with::<PersistedV4, PersistedV6>(&path).unwrap();
         assert_eq!(Vec::from_iter(earlier.ingress.keys().map(|port| port.1)), [80, 81]);
         let old =
             PersistedV4 { index: Some(7), underlay: v4, peers: [(2, v4.unwrap())].into(), ..PersistedV4::default() };
         record::write(&path, &old).unwrap();
-        let read = LastKnownCluster::read(&path).unwrap();
+        let read = LastKnownCluster::read(&path);
         assert_eq!((read.underlay, read.peers), (Underlay { v4, v6: None }, [(2, Underlay { v4, v6: None })].into()));
     }
 }

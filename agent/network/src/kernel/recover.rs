@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Mutex};
 
 use ipnet::IpNet;
+use serde::de::DeserializeOwned;
 use skep_proto::model::NetworkId;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch};
 
@@ -41,7 +42,7 @@ pub fn recover(
         fs::create_dir_all(&folder).step("make the folder for namespaces")?;
     }
     let (records, live) = sandboxes(&config)?;
-    let last_known = LastKnownCluster::read(&config.state_dir.join("node.record"))?;
+    let last_known = LastKnownCluster::read(&config.state_dir.join("node.record"));
     let uses = ranges::uses(&config, &node_netns)?;
     let infra = ranges::infra(&config, &last_known, &uses)?;
     let switches = switches(&config, infra, &records)?;
@@ -58,8 +59,8 @@ pub fn recover(
         // The cluster is not known yet. Its networks continue to work until then.
         state.identity.data_path = underlay.addresses().collect();
     }
-    state.bridges = bridges(&config)?;
-    state.shared = shared::read(&config)?.into_iter().map(|network| (network.name.clone(), network)).collect();
+    state.bridges = bridges(&config);
+    state.shared = shared::read(&config).into_iter().map(|network| (network.name.clone(), network)).collect();
     ranges::settle_bridges(&config, &node_netns, &mut state, &uses)?;
     let node = Node::taking_over(&config);
     let inner = Inner {
@@ -130,13 +131,9 @@ fn sandboxes(config: &Config) -> Result<Found, NetworkError> {
         let Some(id) = name.strip_suffix(".record").and_then(SandboxId::new) else { continue };
         let path = netns_path(config, &id);
         match (PersistedSandbox::read(&folder.join(&name)), Netns::open(&path)) {
-            (Ok(Some(PersistedSandbox { record, dns })), Ok(netns)) => {
+            (Some(PersistedSandbox { record, dns }), Ok(netns)) => {
                 live.insert(id.clone(), Arc::new(AsyncMutex::new(Some(LiveSandbox::new(netns, dns, false)))));
                 records.insert(id, record);
-            }
-            (Err(error), _) => {
-                tracing::warn!(%error, sandbox.id = %id, "cannot read the record of a sandbox; it is removed");
-                record::delete(&folder.join(&name))?;
             }
             _ => record::delete(&folder.join(&name))?,
         }
@@ -199,15 +196,21 @@ fn remove_leftover_links(
     rtnl.send(&requests).step("delete leftover links")
 }
 
-fn bridges(config: &Config) -> Result<BTreeMap<String, Bridge>, NetworkError> {
-    let (kept, ipv6): (Vec<Bridge>, Vec<Option<Bridge6>>) =
-        record::read_with(&config.state_dir.join("bridges.record"))?.unwrap_or_default();
-    let mut asked: BTreeMap<String, Addressing> =
-        record::read(&config.state_dir.join("addressing.record"))?.unwrap_or_default();
-    let mut options: BTreeMap<String, BridgeOptions> =
-        record::read(&config.state_dir.join("options.record"))?.unwrap_or_default();
-    let mut extras: BTreeMap<String, BridgeExtras> =
-        record::read(&config.state_dir.join("extras.record"))?.unwrap_or_default();
+/// No bridges if one of their records is damaged, so that the daemon requests them again with all their settings.
+fn bridges(config: &Config) -> BTreeMap<String, Bridge> {
+    read_bridges(&config.state_dir).unwrap_or_default()
+}
+
+/// An older daemon may have written no such record.
+fn read_settings<T: DeserializeOwned>(path: &Path) -> Option<BTreeMap<String, T>> {
+    if path.exists() { record::read(path) } else { Some(BTreeMap::new()) }
+}
+
+fn read_bridges(folder: &Path) -> Option<BTreeMap<String, Bridge>> {
+    let (kept, ipv6): (Vec<Bridge>, Vec<Option<Bridge6>>) = record::read_with(&folder.join("bridges.record"))?;
+    let mut asked = read_settings::<Addressing>(&folder.join("addressing.record"))?;
+    let mut options = read_settings::<BridgeOptions>(&folder.join("options.record"))?;
+    let mut extras = read_settings::<BridgeExtras>(&folder.join("extras.record"))?;
     let ipv6 = ipv6.into_iter().chain(std::iter::repeat(None));
     let kept = kept.into_iter().zip(ipv6).map(|(mut bridge, ipv6)| {
         bridge.ipv6 = ipv6;
@@ -216,7 +219,7 @@ fn bridges(config: &Config) -> Result<BTreeMap<String, Bridge>, NetworkError> {
         bridge.extras = extras.remove(&bridge.name).unwrap_or_default();
         bridge
     });
-    Ok(kept.map(|bridge| (bridge.name.clone(), bridge)).collect())
+    Some(kept.map(|bridge| (bridge.name.clone(), bridge)).collect())
 }
 
 fn file_names(folder: &Path) -> Result<Vec<String>, NetworkError> {

@@ -51,11 +51,11 @@ impl Records {
         self.dir.join("sandboxes")
     }
 
-    /// The last written state. A damaged record is renamed and skipped, because the daemon sends everything again.
+    /// The last written state. A damaged record is skipped, because the daemon sends everything again.
     pub fn load(&self) -> InitialState {
         InitialState {
             zones: self.load_zones(),
-            sandboxes: or_set_aside(&self.sandboxes(), record::read_volatile(&self.sandboxes())),
+            sandboxes: record::read(&self.sandboxes()).unwrap_or_default(),
             sockets: BTreeMap::new(),
             tunnel: TunnelOwner::default(),
         }
@@ -68,7 +68,7 @@ impl Records {
     /// The recorded WireGuard link. After a reboot it is ignored: the daemon must load its rules before the link
     /// exists.
     pub fn load_tunnel(&self) -> Option<Tunnel> {
-        let kept: Option<TunnelRecord> = or_set_aside(&self.tunnel(), record::read(&self.tunnel()));
+        let kept: Option<TunnelRecord> = record::read(&self.tunnel()).flatten();
         kept.filter(|kept| kept.boot == boot()).map(|kept| kept.tunnel)
     }
 
@@ -81,7 +81,7 @@ impl Records {
     }
 
     fn load_zones(&self) -> ZoneSnapshot {
-        let mut snapshot = or_set_aside(&self.zones(), record::read_as(&self.zones(), ZoneSnapshot::parse));
+        let mut snapshot = record::read_as(&self.zones(), ZoneSnapshot::parse).unwrap_or_default();
         match journal::replay(&self.journal(), &mut snapshot) {
             Ok((taken, false)) => tracing::debug!(taken, "read zone updates from the journal"),
             Ok((taken, true)) => {
@@ -104,7 +104,7 @@ impl Records {
     }
 
     pub fn write_sandboxes(&self, sandboxes: &[Served]) -> Result<(), NetworkError> {
-        record::write_volatile(&self.sandboxes(), &sandboxes)
+        record::write_by_exchange(&self.sandboxes(), &sandboxes)
     }
 }
 
@@ -118,16 +118,4 @@ struct TunnelRecord {
 /// Identifies the current boot of the host (proc_sys_kernel(5), `random`).
 fn boot() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
-}
-
-fn or_set_aside<T: Default>(path: &Path, read: Result<Option<T>, NetworkError>) -> T {
-    read.map(Option::unwrap_or_default).unwrap_or_else(|error| {
-        let aside = path.with_extension("damaged");
-        tracing::error!(%error, source = ?std::error::Error::source(&error), aside = %aside.display(),
-            "cannot read a record of the name server; renaming it");
-        if let Err(error) = fs::rename(path, &aside) {
-            tracing::warn!(%error, "cannot rename the damaged record");
-        }
-        T::default()
-    })
 }

@@ -187,21 +187,21 @@ impl Inner {
             .filter(|bridge| bridge.addressing != Addressing::default())
             .map(|bridge| (bridge.name.clone(), bridge.addressing))
             .collect();
-        record::write(&self.config.state_dir.join("addressing.record"), &asked)?;
+        record::write_durable(&self.config.state_dir.join("addressing.record"), &asked)?;
         let options: BTreeMap<String, BridgeOptions> = bridges
             .iter()
             .filter(|bridge| bridge.options != BridgeOptions::default())
             .map(|bridge| (bridge.name.clone(), bridge.options.clone()))
             .collect();
-        record::write(&self.config.state_dir.join("options.record"), &options)?;
+        record::write_durable(&self.config.state_dir.join("options.record"), &options)?;
         let extras: BTreeMap<String, BridgeExtras> = bridges
             .iter()
             .filter(|bridge| bridge.extras != BridgeExtras::default())
             .map(|bridge| (bridge.name.clone(), bridge.extras.clone()))
             .collect();
-        record::write(&self.config.state_dir.join("extras.record"), &extras)?;
+        record::write_durable(&self.config.state_dir.join("extras.record"), &extras)?;
         let ipv6: Vec<Option<Bridge6>> = bridges.iter().map(|bridge| bridge.ipv6).collect();
-        record::write(&self.config.state_dir.join("bridges.record"), &(bridges, ipv6))
+        record::write_durable(&self.config.state_dir.join("bridges.record"), &(bridges, ipv6))
     }
 }
 

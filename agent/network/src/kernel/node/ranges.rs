@@ -64,7 +64,7 @@ fn none_left(flag: &'static str, what: &str) -> NetworkError {
 /// [`NetworkError::RangeTaken`] for a configured range, [`NetworkError::Config`] when no default range is free.
 pub fn infra(config: &Config, last_known: &LastKnownCluster, uses: &[AddressUse]) -> Result<IpNet, NetworkError> {
     if last_known.index.is_some() {
-        let kept: Option<IpNet> = record::read(&infra_path(config))?;
+        let kept: Option<IpNet> = record::read(&infra_path(config));
         let range = kept.or(config.infra).unwrap_or(INFRA.into());
         if let Some(other) = ranges::taken(&range, uses) {
             tracing::warn!(%range, by = other.by, "this host uses addresses in the cluster's infrastructure range: \
@@ -229,7 +229,7 @@ impl Inner {
         }
         let before = std::mem::replace(&mut self.state().infra, range);
         match announced {
-            Some(range) => record::write(&infra_path(&self.config), &range)?,
+            Some(range) => record::write_durable(&infra_path(&self.config), &range)?,
             None => record::delete(&infra_path(&self.config))?,
         }
         if before != range

@@ -61,8 +61,8 @@ impl SharedNetwork {
 }
 
 /// Reads the stored networks.
-pub fn read(config: &Config) -> Result<Vec<SharedNetwork>, NetworkError> {
-    Ok(record::read(&config.state_dir.join(RECORD))?.unwrap_or_default())
+pub fn read(config: &Config) -> Vec<SharedNetwork> {
+    record::read(&config.state_dir.join(RECORD)).unwrap_or_default()
 }
 
 /// Deletes the record.
@@ -251,7 +251,7 @@ impl Inner {
 
     fn write_shared(&self) -> Result<(), NetworkError> {
         let networks: Vec<SharedNetwork> = self.state().shared.values().cloned().collect();
-        record::write(&self.config.state_dir.join(RECORD), &networks)
+        record::write_durable(&self.config.state_dir.join(RECORD), &networks)
     }
 }
 

@@ -70,11 +70,10 @@ async fn a_restart_begins_with_the_records_except_for_sandboxes_that_no_longer_e
 }
 
 #[tokio::test]
-async fn a_damaged_record_is_set_aside_and_the_server_starts() {
+async fn a_damaged_record_counts_as_missing() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("zones"), b"rubbish").unwrap();
     assert!(Records::new(folder.path().into()).load().zones.zones.is_empty());
-    assert_eq!(fs::read(folder.path().join("zones.damaged")).unwrap(), b"rubbish");
 }
 
 #[tokio::test]
