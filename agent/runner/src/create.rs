@@ -44,7 +44,7 @@ impl Runner {
             return Err(error.into());
         }
         let volumes = if auto_remove { [own_volumes, inherited].concat() } else { Vec::new() };
-        self.leases().insert(id, Lease { _image: Some(image.clone()), used, volumes });
+        self.leases().insert(id, Lease { _image: Some(image.clone()), _layers: None, used, volumes });
         Ok(warnings)
     }
 }

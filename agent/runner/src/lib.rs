@@ -83,6 +83,8 @@ pub struct Runner {
 struct Lease {
     /// Keeps the layers of the image; `None` when the image was lost.
     _image: Option<ImageRef>,
+    /// Keeps the layers of a lost image.
+    _layers: Option<skep_engine::images::Hold>,
     /// All its volumes, to be unmounted when no other container uses them.
     used: BTreeSet<String>,
     /// Anonymous volumes that are removed with the container.

@@ -22,7 +22,8 @@ pub(super) fn lease_of(images: &Images, container: &Container) -> Lease {
             "the image of a container cannot be held");
     }
     let volumes = if container.config.auto_remove { removable(container) } else { Vec::new() };
-    Lease { _image: image.ok(), used: volumes_of(container).map(str::to_owned).collect(), volumes }
+    let layers = image.is_err().then(|| images.hold_folders(&container.overlay.layers));
+    Lease { _image: image.ok(), _layers: layers, used: volumes_of(container).map(str::to_owned).collect(), volumes }
 }
 
 impl Runner {
@@ -36,7 +37,7 @@ impl Runner {
 
     /// After the removal of a container: releases its image, and removes the anonymous volumes that go with it.
     pub async fn forget(&self, id: ContainerId) {
-        let Some(Lease { used, mut volumes, _image }) = self.leases().remove(&id) else { return };
+        let Some(Lease { used, mut volumes, _image, _layers }) = self.leases().remove(&id) else { return };
         volumes.retain(|volume| self.users_of_volume(volume).is_empty());
         remove_anonymous(&self.volumes, volumes).await;
         self.unmount_unused(used.iter().map(String::as_str).collect()).await;

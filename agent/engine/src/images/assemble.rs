@@ -141,6 +141,15 @@ impl Images {
         Hold(Arc::new(self.0.pins.lease()))
     }
 
+    /// Holds the unpacked layers in these directories, which no known image may have.
+    pub fn hold_folders(&self, folders: &[std::path::PathBuf]) -> Hold {
+        let hold = self.new_hold();
+        for diff_id in folders.iter().filter_map(|folder| super::layers::diff_id_of(folder)) {
+            hold.0.hold(diff_id);
+        }
+        hold
+    }
+
     /// Holds layers; false if one of them no longer exists.
     pub fn hold_layers(&self, hold: &Hold, layers: &[ImageLayer]) -> bool {
         // Held first: see `lease`.

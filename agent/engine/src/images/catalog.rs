@@ -3,11 +3,13 @@
 //! Every change is one transaction. Readers see the state before or after it, and never wait for the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
+use skep_io::file;
 use skep_proto::digest::Digest;
 use skep_proto::model::Timestamp;
 use skep_proto::model::engine::Image;
@@ -15,6 +17,9 @@ use skep_proto::reference::Reference;
 
 use super::document::ImageDocument;
 use super::error::{ImageError, StorageError};
+
+/// The database, below the daemon's root.
+pub const CATALOG: &str = "content/images.redb";
 
 /// Image id to the JSON of `ImageRecord`.
 const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");
@@ -215,9 +220,25 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Opens the database at `path`, or creates it.
-    pub fn open(path: &Path) -> Result<Self, ImageError> {
-        let (database, state) = open(path)?;
+    /// Opens the database at `path`, or creates it. A damaged one is replaced with an empty one. It is set aside if the
+    /// node `has_content`; otherwise only its creation was interrupted, and nothing is lost.
+    pub fn open(path: &Path, has_content: bool) -> Result<Self, ImageError> {
+        let discard = || {
+            let discarded = if has_content { file::set_aside(path) } else { std::fs::remove_file(path) };
+            discarded.map_err(|e| ImageError::io("replace the damaged", path, e))
+        };
+        // redb takes an empty file for a new database.
+        if path.metadata().is_ok_and(|found| found.len() == 0) {
+            discard()?;
+        }
+        let (database, state) = match open(path) {
+            Err(error) if is_damage(&error) => {
+                tracing::error!(error = %skep_proto::chain(&error), "the list of images is damaged, and begins empty");
+                discard()?;
+                open(path)?
+            }
+            opened => opened?,
+        };
         Ok(Self { path: path.to_owned(), state: RwLock::new(Arc::new(state)), writer: Mutex::new(Some(database)) })
     }
 
@@ -269,6 +290,16 @@ fn open(path: &Path) -> Result<(Database, State), ImageError> {
     }
     let state = load(&database, path)?;
     Ok((database, state))
+}
+
+/// Whether the file has wrong content, in contrast to a disk that is full or does not answer.
+fn is_damage(error: &ImageError) -> bool {
+    let ImageError::Storage { source: StorageError::Database(error), .. } = error else { return false };
+    match error {
+        redb::Error::Corrupted(_) => true,
+        redb::Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
+        _ => false,
+    }
 }
 
 /// Writes the difference in one durable transaction.

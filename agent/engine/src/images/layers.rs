@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use skep_archive::unpack::{ArchiveError, LimitedReader, Limits, unpack_layer, unpack_plain};
+use skep_io::file::{self, Kind};
 use skep_proto::digest::Digest;
 use tempfile::TempDir;
 
@@ -135,12 +136,17 @@ impl LayerStore {
             return Ok(meta);
         }
         let Staged { meta, work } = staged;
-        let metadata = work.path().join("layer");
         let text = serde_json::to_vec(&meta).expect("a struct of numbers is JSON");
-        fs::write(&metadata, text).map_err(|e| ImageError::io("write", &metadata, e))?;
-        fs::File::open(&metadata).and_then(|f| f.sync_all()).map_err(|e| ImageError::io("flush", &metadata, e))?;
-        sync_dir(work.path())?;
+        let describe = |layer: &Path| {
+            let metadata = layer.join("layer");
+            file::replace(&metadata, &text, Kind::Durable).map_err(|e| ImageError::io("write", &metadata, e))
+        };
         let path = self.layers.join(diff_id.hex());
+        if self.path(&diff_id).exists() {
+            // Only its description is damaged, and containers may use its content.
+            return describe(&path).map(|()| meta);
+        }
+        describe(work.path())?;
         fs::rename(work.path(), &path).map_err(|e| ImageError::io("rename to", &path, e))?;
         sync_dir(&self.layers)?;
         Ok(meta)
@@ -158,6 +164,11 @@ impl LayerStore {
         }
         Ok(Detached { size, work })
     }
+}
+
+/// The inverse of [`LayerStore::path`].
+pub fn diff_id_of(folder: &Path) -> Option<Digest> {
+    Digest::from_hex(folder.parent()?.file_name()?.to_str()?).ok()
 }
 
 /// An unpacked layer without its final name; dropping it deletes the files.

@@ -45,6 +45,7 @@ use skep_proto::model::image_transfer::FoundRepository;
 use tokio::sync::Semaphore;
 
 pub use assemble::{Draft, Hold, ImageLayer};
+pub use catalog::CATALOG;
 pub use collect::{CollectPolicy, Collected};
 pub use commit::{LayerWriter, NewCommit};
 pub use download::{PublicClient, RemoteArchive, download, download_public, public_addresses, public_target};
@@ -148,7 +149,7 @@ impl Images {
         let (content, layers, catalog) = blocking(move || {
             let content = ContentStore::open(&root.join("content"))?;
             let layers = LayerStore::open(&root.join("layers"), limits)?;
-            let catalog = Catalog::open(&root.join("content/images.redb"))?;
+            let catalog = Catalog::open(&root.join(CATALOG), !content.blobs()?.is_empty())?;
             Ok::<_, ImageError>((content, layers, catalog))
         })
         .await?;
