@@ -21,6 +21,7 @@ use skep_backend::engine::{
 use skep_backend::events::EventFeed;
 use skep_backend::image_transfer::{Archive, RemoteArchive, SharedManifest};
 use skep_engine::images::{Import, Origin, PeerImage, SharedImage};
+use skep_proto::model::ContainerId;
 use skep_proto::model::Network;
 use skep_proto::model::cgroup::ContainerUpdate;
 use skep_proto::model::container::RegistryAuth;
@@ -59,6 +60,18 @@ impl NodeEngine {
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(error) => Err(errors::internal("the daemon stops", error)),
         }
+    }
+
+    /// Like [`Self::complete`], for a change of a container. The change survives a power cut once the client has the
+    /// answer.
+    async fn change<T, F>(&self, id: ContainerId, work: impl FnOnce(Self) -> F) -> Result<T, EngineError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, EngineError>> + Send + 'static,
+    {
+        let result = self.complete(work).await;
+        self.runner.containers.flush(id).await;
+        result
     }
 }
 
@@ -150,17 +163,17 @@ impl Engine for NodeEngine {
 
     async fn start(&self, reference: &Reference) -> Result<bool, EngineError> {
         let id = self.find(reference)?;
-        self.complete(|this| async move { this.start(id).await }).await
+        self.change(id, |this| async move { this.start(id).await }).await
     }
 
     async fn stop(&self, reference: &Reference, signal: Option<i32>, grace: Option<u64>) -> Result<bool, EngineError> {
         let id = self.find(reference)?;
-        self.complete(|this| async move { this.stop(id, signal, grace).await }).await
+        self.change(id, |this| async move { this.stop(id, signal, grace).await }).await
     }
 
     async fn restart(&self, reference: &Reference, signal: Option<i32>, grace: Option<u64>) -> Result<(), EngineError> {
         let id = self.find(reference)?;
-        self.complete(|this| async move {
+        self.change(id, |this| async move {
             this.restart(id, signal, grace).await?;
             this.publish_container(id, "restart");
             Ok(())
@@ -170,7 +183,7 @@ impl Engine for NodeEngine {
 
     async fn kill(&self, reference: &Reference, signal: i32) -> Result<(), EngineError> {
         let id = self.find(reference)?;
-        self.complete(|this| async move { this.kill(id, signal).await }).await
+        self.change(id, |this| async move { this.kill(id, signal).await }).await
     }
 
     async fn pause(&self, reference: &Reference, paused: bool) -> Result<(), EngineError> {
@@ -183,7 +196,7 @@ impl Engine for NodeEngine {
     async fn rename(&self, reference: &Reference, name: &str) -> Result<(), EngineError> {
         let id = self.find(reference)?;
         let name = name.to_owned();
-        self.complete(|this| async move {
+        self.change(id, |this| async move {
             this.rename(id, &name)?;
             this.update_names(id).await
         })
@@ -227,7 +240,7 @@ impl Engine for NodeEngine {
 
     async fn update(&self, reference: &Reference, change: ContainerUpdate) -> Result<Vec<String>, EngineError> {
         let id = self.find(reference)?;
-        self.complete(|this| async move { this.update(id, change).await }).await
+        self.change(id, |this| async move { this.update(id, change).await }).await
     }
 
     async fn stats(&self, reference: &Reference) -> Result<BoxStream<'static, Option<Measured>>, EngineError> {
@@ -510,7 +523,7 @@ impl Engine for NodeEngine {
 
     async fn connect_network(&self, reference: &Reference, endpoint: NetworkEndpoint) -> Result<(), EngineError> {
         let id = self.find(reference)?;
-        self.complete(|this| async move {
+        self.change(id, |this| async move {
             this.connect_network(id, endpoint).await?;
             this.follow_links(id).await;
             Ok(())
@@ -520,7 +533,7 @@ impl Engine for NodeEngine {
 
     async fn remove_link(&self, reference: &Reference, alias: &str) -> Result<(), EngineError> {
         let (id, alias) = (self.find(reference)?, alias.to_owned());
-        self.complete(|this| async move { this.remove_link(id, &alias).await }).await
+        self.change(id, |this| async move { this.remove_link(id, &alias).await }).await
     }
 
     async fn disconnect_network(
@@ -535,7 +548,7 @@ impl Engine for NodeEngine {
             found => found?,
         };
         let network = network.to_owned();
-        self.complete(|this| async move { this.disconnect_network(id, &network).await }).await
+        self.change(id, |this| async move { this.disconnect_network(id, &network).await }).await
     }
 
     async fn remove_network(&self, reference: &Reference) -> Result<(), EngineError> {

@@ -10,10 +10,10 @@ use skep_shim::protocol::{Answer, Op, Watch};
 
 use super::entry::Entry;
 use super::lifecycle::{TRASH, finish_cleanup, unmount_on_node};
-use super::record::Record;
+use super::record::{LoadError, Record};
 use super::run::{self, Paths};
 use super::shim::Connection;
-use super::{ContainerError, Containers};
+use super::{ContainerError, Containers, blocking};
 use crate::runtime::rootfs;
 
 /// The kernel's id of this boot. After a reboot no process of a container exists, whatever its record says.
@@ -38,11 +38,14 @@ impl Containers {
                     let containers = self.clone();
                     adopted.push(skep_io::task::spawn(async move { containers.adopt(entry).await }));
                 }
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => sweep(&paths),
+                Err(LoadError::Missing) => sweep(&paths),
+                // With a shim the damage is not that of a power cut, and the files are in use.
+                Err(LoadError::Disposable) if Connection::open(&paths.run()).await.is_err() => sweep(&paths),
                 Err(error) => {
                     tracing::error!(
                         path = %dir.display(), %error, "a container's record cannot be read; its files are kept"
-                    )
+                    );
+                    self.inner.index.write().expect("nothing panics while it holds the lock").unreadable.push(dir);
                 }
             }
         }
@@ -52,6 +55,15 @@ impl Containers {
             }
         }
         Ok(())
+    }
+
+    /// The directories of the containers whose record could not be read at the daemon's start.
+    pub fn unreadable(&self) -> Vec<PathBuf> {
+        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let mut dirs = index.unreadable.clone();
+        // A task creates its container again, with the same id.
+        dirs.retain(|dir| index.by_id.values().all(|entry| entry.paths.dir != *dir));
+        dirs
     }
 
     /// The log of a task's container may have lines that the archive lacks.
@@ -74,6 +86,10 @@ impl Containers {
     }
 
     async fn adopt(&self, entry: Arc<Entry>) {
+        let stored = Arc::clone(&entry);
+        if let Err(error) = blocking(move || stored.record().complete_files(&stored.paths.dir)).await {
+            tracing::error!(container.id = %entry.id, %error, "flushing the container's record");
+        }
         entry.forward_log();
         let record = entry.record();
         let last_status = record.state.status;

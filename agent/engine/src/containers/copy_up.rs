@@ -32,7 +32,9 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     let copied = empty.iter().try_for_each(|mount| {
         let volume = subpaths::open_source(&record.config.spec, mount)?;
         // With the dot, calls that follow no link reach the directory, too.
-        copy_target(&target, Path::new(&mount.target), &rootfs::path_of(&volume).join("."))
+        let content = rootfs::path_of(&volume).join(".");
+        copy_target(&target, Path::new(&mount.target), &content)?;
+        flush_content(&content)
     });
     if lacks_dir {
         // The start reports a file that is in the way.
@@ -40,6 +42,14 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     }
     rootfs::detach(&target)?;
     copied
+}
+
+/// A volume with files is never filled again, so a power cut must not leave them empty.
+fn flush_content(volume: &Path) -> io::Result<()> {
+    if is_empty(volume) {
+        return Ok(());
+    }
+    Ok(rustix::fs::syncfs(fs::File::open(volume)?)?)
 }
 
 fn is_empty(dir: &Path) -> bool {

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::filesystem::Views;
+use super::flushed_copy::FlushedCopy;
 use super::record::Record;
 use super::run::Paths;
 use super::streams::ClientStreams;
@@ -53,6 +54,7 @@ pub struct Entry {
     /// last reference to an overlay syncs its file system; this reference keeps that out of the container's exit.
     root: Mutex<Option<Arc<OwnedFd>>>,
     record: Mutex<Record>,
+    pub(super) flushed_copy: Arc<FlushedCopy>,
     /// Clients that attached before the start.
     queued_clients: Mutex<Vec<ClientStreams>>,
     /// Sends the log to its receiver.
@@ -91,6 +93,7 @@ impl Entry {
         };
         Self {
             id: record.config.id,
+            flushed_copy: FlushedCopy::new(paths.dir.clone()),
             paths,
             run_state: tokio::sync::Mutex::default(),
             progress: watch::Sender::new(progress),
@@ -129,15 +132,19 @@ impl Entry {
     }
 
     /// Changes the record, in memory and on disk. A failed write is only logged: the shim and the kernel have the true
-    /// state.
+    /// state. A change that matters after a boot is flushed in the background.
     pub fn update(&self, change: impl FnOnce(&mut Record)) {
         let mut record = self.record.lock().expect("nothing panics while it holds the lock");
         let before = record.clone();
         change(&mut record);
-        if *record != before
-            && let Err(error) = record.save(&self.paths.dir)
-        {
+        if *record == before {
+            return;
+        }
+        if let Err(error) = record.save(&self.paths.dir) {
             tracing::error!(container.id = %self.id, %error, "writing the container's record");
+        }
+        if (before.is_lasting() || record.is_lasting()) && !record.boots_like(&before) {
+            self.flushed_copy.renew(record.clone());
         }
     }
 

@@ -23,11 +23,17 @@ pub(super) fn write_etc(paths: &Paths, contents: &EtcContents) -> io::Result<()>
     // Changes that the container made since the last start are kept, as with Docker.
     let given = paths.dir.join("resolv.conf.given");
     let last = fs::read(&given).unwrap_or_default();
-    if fs::read(&files.resolv_conf).is_ok_and(|now| !now.is_empty() && !last.is_empty() && now != last) {
+    let now = fs::read(&files.resolv_conf).unwrap_or_default();
+    if is_intact(&now) && is_intact(&last) && now != last && now != contents.resolv_conf.as_bytes() {
         return Ok(());
     }
     overwrite(&files.resolv_conf, &contents.resolv_conf)?;
     overwrite(&given, &contents.resolv_conf)
+}
+
+/// The files are not flushed, so a power cut may leave one empty or with zeros.
+fn is_intact(text: &[u8]) -> bool {
+    !text.is_empty() && !text.contains(&0)
 }
 
 /// Like [`fs::write`], without emptying the file first: ext4 and XFS write such a file to disk when it is closed
@@ -41,6 +47,19 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_edited_resolv_conf_is_kept_and_a_damaged_one_is_written_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths { dir: dir.path().to_owned() };
+        let contents = EtcContents { resolv_conf: "given\n".into(), ..EtcContents::default() };
+        write_etc(&paths, &contents).unwrap();
+        for (found, expected) in [("edited\n", "edited\n"), ("", "given\n"), ("\0\0\0\0\0\0", "given\n")] {
+            fs::write(paths.etc().resolv_conf, found).unwrap();
+            write_etc(&paths, &contents).unwrap();
+            assert_eq!(fs::read_to_string(paths.etc().resolv_conf).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn nothing_is_left_of_a_longer_text() {

@@ -79,7 +79,7 @@ impl Containers {
             limit_layer(&paths, &record.config, &all)?;
             write_etc(&paths, &default_etc(&record.process.hostname)).map_err(failed)?;
             copy_up::fill_volumes(&record, &paths).map_err(|e| ContainerError::internal("filling volumes", e))?;
-            record.save(&paths.dir).map_err(failed)
+            record.save_new(&paths.dir).map_err(failed)
         })
         .await;
         drop(permit);
@@ -251,15 +251,23 @@ impl Containers {
             .history
             .get()
             .and_then(|history| entry.read(|record| record.live_log(&trash)).filter(|log| history.keeps(&log.origin)));
+        let flushed_copy = Arc::clone(&entry.flushed_copy);
+        // The agent removes the container of a task again if it returns.
+        let must_stay_removed = entry.read(|record| record.is_lasting() && record.config.task.is_none());
         let released = blocking(move || {
             let failed = |e| ContainerError::internal("removing the container", e);
             // Repeated, because an earlier attempt may have failed.
             run::end_processes(&cgroups, &name).map_err(failed)?;
+            flushed_copy.cancel();
             let rename = || fs::rename(&paths.dir, &moved.dir);
-            match log {
-                Some(log) => inner.removed_logs.add(log, rename).map_err(failed),
-                None => rename().map(|()| None).map_err(failed),
+            let released = match log {
+                Some(log) => inner.removed_logs.add(log, rename).map_err(failed)?,
+                None => rename().map(|()| None).map_err(failed)?,
+            };
+            if must_stay_removed && let Err(error) = skep_io::file::flush_name(&paths.dir) {
+                tracing::error!(container.id = %id, %error, "flushing the removal of a container");
             }
+            Ok::<_, ContainerError>(released)
         })
         .await?;
         let removed = entry.clone();

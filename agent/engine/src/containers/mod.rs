@@ -16,6 +16,7 @@ mod etc;
 mod exec;
 mod files;
 mod filesystem;
+mod flushed_copy;
 mod freeze;
 mod health;
 mod history;
@@ -67,6 +68,7 @@ use crate::volumes::Leases;
 
 pub use skep_shim::clock::boot_time;
 
+pub use self::adopt::boot_id;
 pub use self::filesystem::Changed;
 pub use self::freeze::Frozen;
 pub use self::intent::Intent;
@@ -296,6 +298,8 @@ struct Inner {
 struct Index {
     by_id: HashMap<ContainerId, Arc<Entry>>,
     by_name: HashMap<String, ContainerId>,
+    /// The directories of containers whose record could not be read.
+    unreadable: Vec<PathBuf>,
     /// The containers that have just removed themselves, oldest first, each with the time and its exit code.
     departed: std::collections::VecDeque<(ContainerId, std::time::Instant, i32)>,
 }

@@ -1,7 +1,8 @@
 //! A container's record on disk: `containers/<id>/container.json`, always replaced as a whole.
 //!
 //! The kernel and the shim have the true state of a running container; the record has its configuration and last known
-//! state.
+//! state. It changes often, and is not flushed. A container that must survive a power cut therefore has a
+//! [flushed copy](super::flushed_copy) of it.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,6 +18,9 @@ use skep_proto::model::{HealthStatus, Timestamp};
 /// Format of the file. Raised when older daemons could not read it.
 const FORMAT: u32 = 1;
 const FILE: &str = "container.json";
+const FLUSHED: &str = "container.flushed.json";
+/// An empty file, which shows that the container was not lasting, even when its record is lost.
+const DISPOSABLE: &str = "disposable";
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Record {
@@ -56,6 +60,19 @@ pub struct Record {
     /// Processes of this run that were killed for lack of memory, and reported.
     #[serde(default)]
     pub oom_kills: u64,
+}
+
+/// Why a directory has no usable record.
+#[derive(Debug, thiserror::Error)]
+pub enum LoadError {
+    /// The container's creation did not finish.
+    #[error("there is no record")]
+    Missing,
+    /// Nothing that matters is lost with it.
+    #[error("the record of a disposable container is damaged")]
+    Disposable,
+    #[error(transparent)]
+    Unreadable(io::Error),
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -137,17 +154,86 @@ impl Record {
             })
     }
 
-    /// Reads the record in `dir`.
+    /// Whether the container must survive a power cut. The others are removed when they end, or their task is replaced
+    /// after a boot.
+    pub fn is_lasting(&self) -> bool {
+        match self.config.task {
+            Some(_) => self.intent.is_some() && self.state.started_at.is_some(),
+            None => !self.config.auto_remove,
+        }
+    }
+
+    /// Whether both say the same about what the container is, and whether it runs after a boot.
+    pub fn boots_like(&self, other: &Self) -> bool {
+        self.config == other.config
+            && self.mounts == other.mounts
+            && self.intent == other.intent
+            && self.stopped_by_hand == other.stopped_by_hand
+            && (self.state.pid == 0) == (other.state.pid == 0)
+    }
+
+    /// Reads the record in `dir`, or its flushed copy if a power cut has damaged it.
     ///
     /// # Errors
-    /// When the record is missing, damaged, or has an unknown format.
-    pub fn load(dir: &Path) -> io::Result<Self> {
-        let record: Self = serde_json::from_slice(&fs::read(dir.join(FILE))?)?;
+    /// When neither can be read, or the record is that of a later release.
+    pub fn load(dir: &Path) -> Result<Self, LoadError> {
+        let error = match Self::read(&dir.join(FILE)) {
+            Ok(record) => return Ok(record),
+            Err(error) => error,
+        };
+        match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::InvalidData if dir.join(FLUSHED).exists() => {
+                let record = Self::read(&dir.join(FLUSHED)).map_err(LoadError::Unreadable)?;
+                if let Err(error) = record.save(dir) {
+                    tracing::warn!(path = %dir.display(), %error, "cannot replace the damaged record of a container");
+                }
+                Ok(record)
+            }
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => Err(LoadError::Missing),
+            io::ErrorKind::InvalidData if dir.join(DISPOSABLE).exists() => Err(LoadError::Disposable),
+            _ => Err(LoadError::Unreadable(error)),
+        }
+    }
+
+    /// Fails with `InvalidData` for a damaged file, and with `Unsupported` for one that a later release may have
+    /// written.
+    fn read(path: &Path) -> io::Result<Self> {
+        let record: Self = serde_json::from_slice(&fs::read(path)?).map_err(|error| {
+            let kind = if error.is_data() { io::ErrorKind::Unsupported } else { io::ErrorKind::InvalidData };
+            io::Error::new(kind, error)
+        })?;
         if record.format != FORMAT {
             let text = format!("{FILE} has format {}, this daemon reads format {FORMAT}", record.format);
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         Ok(record)
+    }
+
+    /// Writes the first record of a container. From then on, the next start can deal with a damaged one.
+    ///
+    /// # Errors
+    /// As [`Self::save_flushed`].
+    pub fn save_new(&self, dir: &Path) -> io::Result<()> {
+        if self.is_lasting() {
+            self.save_flushed(dir)?;
+            file::flush_name(dir)?;
+        } else {
+            fs::File::create(dir.join(DISPOSABLE))?;
+        }
+        self.save(dir)
+    }
+
+    /// Adds what [`Self::save_new`] writes to the directory of an earlier release, and renews a flushed copy that is
+    /// outdated or damaged.
+    ///
+    /// # Errors
+    /// As [`Self::save_flushed`].
+    pub fn complete_files(&self, dir: &Path) -> io::Result<()> {
+        if !self.is_lasting() && !dir.join(FLUSHED).exists() {
+            return fs::File::create(dir.join(DISPOSABLE)).map(drop);
+        }
+        let is_current = Self::read(&dir.join(FLUSHED)).is_ok_and(|copy| copy.boots_like(self));
+        if is_current { Ok(()) } else { self.save_flushed(dir) }
     }
 
     /// Replaces the record in `dir` atomically.
@@ -156,6 +242,15 @@ impl Record {
     /// As write(2) and rename(2).
     pub fn save(&self, dir: &Path) -> io::Result<()> {
         file::replace(&dir.join(FILE), &serde_json::to_vec(self)?, Kind::Volatile)
+    }
+
+    /// Replaces the flushed copy in `dir`. That also flushes the name of the record, so after a power cut the record is
+    /// either damaged or at least as new as the copy.
+    ///
+    /// # Errors
+    /// As write(2), fsync(2) and rename(2).
+    pub fn save_flushed(&self, dir: &Path) -> io::Result<()> {
+        file::replace(&dir.join(FLUSHED), &serde_json::to_vec(self)?, Kind::Durable)
     }
 }
 
@@ -193,6 +288,58 @@ impl From<&MountRecord> for ResolvedMount {
 mod tests {
     use super::*;
     use crate::runtime::fixture::config;
+
+    const DAMAGED: [&[u8]; 3] = [b"", br#"{"format":1,"conf"#, &[0; 64]];
+
+    fn plain(auto_remove: bool) -> Record {
+        let config = ContainerConfig { task: None, auto_remove, ..config() };
+        Record::new(config, ResolvedProcess::default(), &super::super::ImageRef::default(), &[], Timestamp(7))
+    }
+
+    #[test]
+    fn the_flushed_copy_stands_in_for_a_damaged_record() {
+        let dir = tempfile::tempdir().unwrap();
+        plain(false).save_new(dir.path()).unwrap();
+        for damaged in DAMAGED {
+            fs::write(dir.path().join(FILE), damaged).unwrap();
+            assert_eq!(Record::load(dir.path()).unwrap(), plain(false));
+        }
+        fs::write(dir.path().join(FILE), "").unwrap();
+        fs::write(dir.path().join(FLUSHED), "").unwrap();
+        assert!(matches!(Record::load(dir.path()), Err(LoadError::Unreadable(_))));
+    }
+
+    #[test]
+    fn only_a_disposable_container_is_given_up_with_its_record() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(matches!(Record::load(dir.path()), Err(LoadError::Missing)));
+        fs::write(dir.path().join(FILE), "").unwrap();
+        assert!(matches!(Record::load(dir.path()), Err(LoadError::Unreadable(_))));
+        plain(true).save_new(dir.path()).unwrap();
+        for damaged in DAMAGED {
+            fs::write(dir.path().join(FILE), damaged).unwrap();
+            assert!(matches!(Record::load(dir.path()), Err(LoadError::Disposable)));
+        }
+    }
+
+    #[test]
+    fn the_record_of_a_later_release_is_neither_replaced_nor_given_up() {
+        for auto_remove in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            plain(auto_remove).save_new(dir.path()).unwrap();
+            fs::write(dir.path().join(FILE), r#"{"format":2}"#).unwrap();
+            assert!(matches!(Record::load(dir.path()), Err(LoadError::Unreadable(_))));
+        }
+    }
+
+    #[test]
+    fn the_container_of_an_earlier_release_gets_a_flushed_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        plain(false).save(dir.path()).unwrap();
+        plain(false).complete_files(dir.path()).unwrap();
+        fs::write(dir.path().join(FILE), "").unwrap();
+        assert_eq!(Record::load(dir.path()).unwrap(), plain(false));
+    }
 
     #[test]
     fn a_record_without_the_settings_of_later_releases_is_readable() {

@@ -92,9 +92,11 @@ impl Paths {
         }
         self.make()
     }
-    /// How the last run ended; `None` if its shim died before writing it.
+    /// How the last run ended; `None` if its shim died before writing it, or a power cut has damaged it.
     pub fn exit_record(&self) -> Option<ExitRecord> {
-        ExitRecord::decode(fs::read(self.run().join(EXIT)).ok()?.as_slice()).ok()
+        let bytes = fs::read(self.run().join(EXIT)).ok()?;
+        // An empty file is a valid message, which would say that the run has succeeded.
+        ExitRecord::decode(bytes.as_slice()).ok().filter(|exit| exit.at_nanos != 0)
     }
 }
 
