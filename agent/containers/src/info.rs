@@ -4,6 +4,8 @@ use std::path::Path;
 
 use skep_backend::engine::{EngineError, EngineInfo};
 use skep_engine::runtime::apparmor;
+use skep_io::file::{self, Kind};
+use skep_io::thread::blocking;
 use skep_proto::model::engine::ContainerStatus;
 
 use super::NodeEngine;
@@ -72,14 +74,18 @@ impl NodeEngine {
 /// The id in the file `engine-id` of the daemon's root, a random UUID (RFC 9562) from the first start.
 pub(super) async fn engine_id(root: &Path) -> std::io::Result<String> {
     let path = root.join("engine-id");
-    match tokio::fs::read_to_string(&path).await {
-        Ok(id) if !id.trim().is_empty() => return Ok(id.trim().to_owned()),
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-        Ok(_) | Err(_) => {}
+    let stored = match tokio::fs::read(&path).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        stored => stored?,
+    };
+    let stored = stored.trim_ascii();
+    if !stored.is_empty() && stored.iter().all(u8::is_ascii_graphic) {
+        return Ok(String::from_utf8_lossy(stored).into_owned());
     }
     let digits = format!("{:032x}", rand::random::<u128>());
     let id = format!("{}-{}-4{}-8{}-{}", &digits[..8], &digits[8..12], &digits[13..16], &digits[17..20], &digits[20..]);
-    if let Err(error) = tokio::fs::write(&path, &id).await {
+    let content = id.clone();
+    if let Err(error) = blocking(move || file::replace(&path, content.as_bytes(), Kind::Durable)).await {
         // A full disk must not prevent the daemon's start.
         tracing::warn!(%error, "cannot store the engine's id, so it changes at the next start");
     }

@@ -127,10 +127,10 @@ impl NodeEngine {
     /// Puts the engine together. Call [`Self::recover`] before anything else.
     ///
     /// # Errors
-    /// When the record of networks, `network/local.json` in the root, cannot be read or written.
+    /// When the record of networks, `network/local.json` in the root, cannot be opened or written.
     pub async fn open(parts: EngineParts) -> Result<Self, EngineError> {
         let EngineParts { runner, cluster, peers, facts, clock } = parts;
-        let (path, now) = (facts.root.join("network/local.json"), clock());
+        let (path, now) = (facts.root.join(networks::RECORD), clock());
         let networks = skep_io::task::spawn_blocking(move || Networks::open(path, now))
             .await
             .unwrap_or_else(|e| Err(std::io::Error::other(e)))

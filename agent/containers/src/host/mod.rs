@@ -15,6 +15,7 @@ mod disk;
 mod disk_users;
 mod kernel;
 mod pauses;
+mod records;
 
 pub(crate) use self::disk_users::DiskUsers;
 pub use self::kernel::kernel;
@@ -44,6 +45,9 @@ impl NodeEngine {
         }
         let has_clones = || skep_mirror::has_clones(&root.join("volumes"));
         found.checks.extend(pauses::judge_pauses(&self.runner.volumes.long_pauses(), has_clones));
+        let losses = self.losses();
+        found.checks.extend(records::judge_losses(&losses));
+        found.culprits.extend(losses.iter().map(|loss| loss.path().display().to_string()));
         found
     }
 

@@ -28,6 +28,8 @@ use skep_proto::model::{Labels, Timestamp};
 use super::{NodeEngine, errors};
 use skep_runner::network::{Bridge, BridgeOptions, BridgeRequest, SandboxError};
 
+/// The record, below the daemon's root.
+pub(super) const RECORD: &str = "network/local.json";
 /// Format of the record. It is raised when an older daemon cannot read the new form.
 const FORMAT: u32 = 1;
 
@@ -92,19 +94,19 @@ impl From<&StoredSubnet> for Subnet {
 }
 
 impl Networks {
-    /// Reads the record at `path`; a node without one gets the predefined networks.
+    /// Reads the record at `path`. A node without one, or with a damaged one, gets the predefined networks.
     ///
     /// # Errors
-    /// When it cannot be read or written: clients know the ids, so that they must not change.
+    /// When it cannot be opened or written, or is that of a later release: clients know the ids, so that they must not
+    /// change.
     pub fn open(path: PathBuf, now: Timestamp) -> io::Result<Self> {
-        let record = match std::fs::read(&path) {
-            Ok(text) => serde_json::from_slice::<Record>(&text)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+        let record = match read(&path)? {
+            Some(record) => record,
+            None => {
                 let record = Record { format: FORMAT, networks: predefined(now) };
                 save(&path, &record)?;
                 record
             }
-            Err(error) => return Err(error),
         };
         if record.format != FORMAT {
             let text = format!("{} has format {}, this daemon knows {FORMAT}", path.display(), record.format);
@@ -181,6 +183,23 @@ fn predefined(now: Timestamp) -> Vec<StoredNetwork> {
 
 fn draw_id() -> String {
     rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// `None` if there is no record. A damaged one is set aside.
+fn read(path: &Path) -> io::Result<Option<Record>> {
+    let text = match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text?,
+    };
+    match serde_json::from_slice(&text) {
+        // Valid JSON with other fields may be that of a later release.
+        Err(error) if !error.is_data() => {
+            tracing::error!(path = %path.display(), %error, "the record of networks is damaged, and is set aside");
+            file::set_aside(path)?;
+            Ok(None)
+        }
+        record => Ok(Some(record?)),
+    }
 }
 
 fn save(path: &Path, record: &Record) -> io::Result<()> {
@@ -279,9 +298,17 @@ impl NodeEngine {
         Ok(())
     }
 
-    /// Creates the recorded bridges that the network layer has lost.
+    /// Makes the bridges of the network layer those of the record. The creation of a network may have been interrupted
+    /// between the two, and either may have lost its file.
     pub(super) async fn recover_networks(&self) {
-        for network in self.inner.networks.list(&[]) {
+        let recorded = self.inner.networks.list(&[]);
+        for bridge in self.runner.network.bridges() {
+            let is_recorded = recorded.iter().any(|network| network.name == bridge.name);
+            if !is_recorded && let Err(error) = self.runner.network.remove_bridge(&bridge.name).await {
+                tracing::warn!(network = %bridge.name, %error, "cannot remove a bridge that has no record");
+            }
+        }
+        for network in recorded {
             if [plan::BRIDGE, plan::HOST, plan::NONE].contains(&network.name.as_str()) {
                 continue;
             }
@@ -302,6 +329,17 @@ impl NodeEngine {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_damaged_record_is_set_aside() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("local.json");
+        for damaged in [&b""[..], br#"{"format":1,"netw"#, &[0; 64]] {
+            std::fs::write(&path, damaged).unwrap();
+            assert_eq!(Networks::open(path.clone(), Timestamp(1)).unwrap().list(&[]).len(), 3);
+            assert_eq!(std::fs::read(file::damaged_path(&path)).unwrap(), damaged);
+        }
+    }
 
     #[test]
     fn ids_of_predefined_networks_outlive_a_restart() {

@@ -32,6 +32,7 @@ mod reserve;
 mod snapshots;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;

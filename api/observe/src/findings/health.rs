@@ -59,6 +59,7 @@ pub fn code_of_check(name: &str) -> Code {
     match name {
         "storage" => Code::NodeStorageLow,
         "inodes" => Code::NodeInodesLow,
+        "records" => Code::NodeRecordDamaged,
         "memory" => Code::NodeMemoryLow,
         "oom" => Code::NodeOutOfMemory,
         "processes" => Code::NodeProcessesLow,

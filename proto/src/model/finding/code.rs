@@ -68,6 +68,9 @@ codes! {
         NodeStorageLow(Node, Cluster): "warning or failed",
         /// The check `inodes`: the disk of the daemon's root directory has few free inodes.
         NodeInodesLow(Node, Cluster): "warning or failed",
+        /// The check `records`: the node has started without a [damaged record](doctor.md#damaged-records), and lacks
+        /// the container, volume, networks or images that it described.
+        NodeRecordDamaged(Node, Cluster): "failed",
         /// The check `memory`: the node has little memory available.
         NodeMemoryLow(Node, Cluster): "warning or failed",
         /// The check `oom`: the kernel has killed a process of a task or a build in the last ten minutes.
