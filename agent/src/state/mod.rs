@@ -10,6 +10,7 @@ pub mod desired;
 mod load;
 mod write;
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,15 +85,39 @@ pub fn forgotten() -> Opened {
     (LocalState { jobs: sender }, Loaded::default(), writer)
 }
 
-/// Opens the state in the file `path`, and creates a missing file.
+/// Opens the state in the file `path`, and creates a missing file. A damaged one is replaced, because the managers send
+/// all assignments again to a node that has none.
 ///
 /// # Errors
 /// [`StateError::Read`], [`StateError::Format`].
 pub fn open(path: &Path, workers: Workers) -> Result<Opened, StateError> {
-    let read = |source: redb::Error| StateError::Read { path: path.display().to_string(), source: Arc::new(source) };
-    let database = open_file(path).map_err(|error| read(error.into()))?;
+    match open_as_found(path, workers) {
+        Err(StateError::Read { source, .. }) if is_damage(&source) => {
+            warn!(path = %path.display(), error = %source, "the local state is damaged, and begins empty");
+            std::fs::remove_file(path).map_err(|error| read_error(path, error.into()))?;
+            open_as_found(path, workers)
+        }
+        opened => opened,
+    }
+}
+
+fn open_as_found(path: &Path, workers: Workers) -> Result<Opened, StateError> {
+    let database = open_file(path).map_err(|error| read_error(path, error.into()))?;
     let (state, loaded, writer) = with_database(database, &path.display().to_string(), workers)?;
     Ok((state, loaded, Writer { path: Some(path.to_owned()), ..writer }))
+}
+
+fn read_error(path: &Path, source: redb::Error) -> StateError {
+    StateError::Read { path: path.display().to_string(), source: Arc::new(source) }
+}
+
+/// Whether the file has wrong content, in contrast to a disk that is full or does not answer.
+fn is_damage(error: &redb::Error) -> bool {
+    match error {
+        redb::Error::Corrupted(_) => true,
+        redb::Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
+        _ => false,
+    }
 }
 
 fn open_file(path: &Path) -> Result<Arc<Database>, redb::DatabaseError> {

@@ -366,6 +366,7 @@ impl NodeSwarm {
         // Atomic, so that a crash leaves either the old directory or the new one.
         rustix::fs::renameat_with(rustix::fs::CWD, &dir, rustix::fs::CWD, &new, RenameFlags::EXCHANGE)
             .context("replacing the raft directory")?;
+        skep_io::file::flush_name(&dir).context("flushing the new raft directory")?;
         manager_role::remove_dir(&new)?;
         for (node, name) in dropped {
             tracing::warn!(node.id = %node, node.name = name, "this manager was removed from the cluster: it must leave with --force and join again");

@@ -130,9 +130,11 @@ impl SavedMembership {
     }
 
     pub fn remove(root: &Path) -> anyhow::Result<()> {
-        match std::fs::remove_file(Self::path(root)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
+        let path = Self::path(root);
+        match std::fs::remove_file(&path) {
+            Ok(()) => Ok(file::flush_name(&path)?),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 }
