@@ -11,7 +11,7 @@ mod line_numbers;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use crate::protocol::{LOG_FILE_NUMBER, Params, log_file_number};
@@ -25,6 +25,13 @@ use super::time;
 
 /// Bytes of a line in one entry, as in Docker.
 const MAX_LINE: usize = 16 * 1024;
+
+/// A power cut may leave half an entry, or zeros. The next entry would be unreadable if it continued that line.
+fn end_last_line(mut file: &File) -> io::Result<()> {
+    let mut last = *b"\n";
+    file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
+    if last == *b"\n" { Ok(()) } else { file.write_all(b"\n") }
+}
 
 pub struct Log {
     path: PathBuf,
@@ -54,7 +61,9 @@ impl Log {
             return Ok(None);
         }
         let path = PathBuf::from(&params.log_path);
-        let file = OpenOptions::new().create(true).append(true).mode(0o640).open(&path)?;
+        let file = OpenOptions::new().create(true).read(true).append(true).mode(0o640).open(&path)?;
+        // The container must start also on a full disk.
+        let _ = end_last_line(&file);
         let size = file.metadata()?.len();
         let max_files = params.log_max_files.max(1);
         Ok(Some(Self {

@@ -28,14 +28,22 @@ impl EventFile {
     /// Opens the file, and returns the events of both, oldest first.
     pub fn open(path: PathBuf) -> io::Result<(Self, Vec<Event>)> {
         let mut events = Vec::new();
+        let mut is_cut_off = false;
         for path in [older(&path), path.clone()] {
             match std::fs::read(path) {
-                Ok(text) => events.extend(Event::from_lines(&text)),
+                Ok(text) => {
+                    is_cut_off = text.last().is_some_and(|last| *last != b'\n');
+                    events.extend(Event::from_lines(&text));
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
-        let file = Self::append(&path)?;
+        let mut file = Self::append(&path)?;
+        if is_cut_off {
+            // After a power cut, the next event must not continue half a line. A full disk takes neither.
+            let _ = file.write_all(b"\n");
+        }
         let size = file.metadata()?.len();
         Ok((Self { path, file, size }, events))
     }
