@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use rustix::fs::statvfs;
+use rustix::fs::{statvfs, syncfs};
 use serde::{Deserialize, Serialize};
 use skep_archive::remove::remove_tree;
+use skep_engine::containers::boot_id;
 use skep_engine::images::{Clock, Hold, ImageLayer, Images};
 use skep_io::file;
 use skep_proto::model::Timestamp;
@@ -57,6 +58,10 @@ pub struct CacheEntry {
     pub uses: u64,
     /// Bytes of its files, when it was last used.
     pub size: u64,
+    /// The boot in which a build has used its folder, until the folder is flushed. In a later boot its files may be
+    /// empty or full of zeros, so the folder is dropped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unflushed_in: Option<String>,
 }
 
 /// The result of a step.
@@ -126,7 +131,7 @@ impl Cache {
         for file in fs::read_dir(root.join("cache"))? {
             let path = file?.path();
             let read = fs::read(&path).ok().and_then(|text| serde_json::from_slice::<CacheEntry>(&text).ok());
-            let entry = read.filter(|entry| entry.format == FORMAT);
+            let entry = read.filter(|entry| entry.format == FORMAT && entry.is_intact());
             let held = entry.and_then(|entry| {
                 let hold = images.new_hold();
                 let exists = match &entry.layer {
@@ -189,6 +194,7 @@ impl Cache {
             created: new.created,
             last_used: (self.0.clock)(),
             uses: 1,
+            unflushed_in: None,
         };
         self.lock().insert(entry.clone(), Some(hold));
         self.save(&entry);
@@ -228,11 +234,15 @@ impl Cache {
             Some((entry, _)) => {
                 entry.uses += 1;
                 entry.last_used = now;
+                entry.unflushed_in = Some(boot_id());
                 entry.clone()
             }
             None => {
-                let entry =
-                    CacheEntry { description: description.to_owned(), ..CacheEntry::empty(id.clone(), kind, now) };
+                let entry = CacheEntry {
+                    description: description.to_owned(),
+                    unflushed_in: Some(boot_id()),
+                    ..CacheEntry::empty(id.clone(), kind, now)
+                };
                 state.insert(entry.clone(), None);
                 entry
             }
@@ -305,6 +315,28 @@ impl Cache {
         Ok(removed)
     }
 
+    /// Flushes a folder that no build uses, and records that unless a build has taken it meanwhile. Blocks.
+    fn flush_folder(&self, id: &str, path: &Path) {
+        let state = self.lock();
+        let Some((entry, _)) = state.entries.get(id) else { return };
+        let uses = entry.uses;
+        if state.in_use.contains_key(id) {
+            return;
+        }
+        drop(state);
+        if let Err(error) = fs::File::open(path).and_then(|folder| Ok(syncfs(folder)?)) {
+            tracing::debug!(path = %path.display(), %error, "cannot flush a folder of the build cache");
+            return;
+        }
+        // Saved under the lock, so that it cannot replace the record of the next use.
+        if let Some((entry, _)) = self.lock().entries.get_mut(id)
+            && entry.uses == uses
+        {
+            entry.unflushed_in = None;
+            self.save(entry);
+        }
+    }
+
     fn path(&self, id: &str) -> PathBuf {
         self.0.root.join("cache").join(format!("{id}.json"))
     }
@@ -338,7 +370,13 @@ impl CacheEntry {
             last_used: now,
             uses: 1,
             size: 0,
+            unflushed_in: None,
         }
+    }
+
+    /// False if the machine has booted before the entry's folder was flushed.
+    fn is_intact(&self) -> bool {
+        self.unflushed_in.as_ref().is_none_or(|boot| *boot == boot_id())
     }
 
     /// Whether it has a layer or a folder. Clients are shown no others.
@@ -399,8 +437,9 @@ impl Drop for Folder {
             });
             drop(state);
             entry.iter().for_each(|entry| cache.save(entry));
+            cache.flush_folder(&id, &path);
         };
-        // Measuring takes a while. Without a runtime the daemon is ending.
+        // Measuring and flushing take a while. Without a runtime the daemon is ending.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(release)),
             Err(_) => release(),
@@ -463,8 +502,17 @@ mod tests {
             last_used: Timestamp(last_used),
             uses: 1,
             size,
+            unflushed_in: None,
         };
         (entry, false, false)
+    }
+
+    #[test]
+    fn an_unflushed_folder_is_trusted_only_until_the_next_boot() {
+        let flushed = CacheEntry::empty("a".into(), "exec.cachemount", Timestamp(0));
+        assert!(flushed.is_intact());
+        assert!(CacheEntry { unflushed_in: Some(boot_id()), ..flushed.clone() }.is_intact());
+        assert!(!CacheEntry { unflushed_in: Some("an earlier boot".into()), ..flushed }.is_intact());
     }
 
     #[test]
