@@ -48,7 +48,15 @@ pub async fn run(flags: EncryptFlags, client: &Client) -> anyhow::Result<()> {
         print!("{}", recipient.encrypt(&plain)?);
         return Ok(());
     }
-    std::fs::write(&output, recipient.encrypt(&plain)?).with_context(|| format!("writing {}", output.display()))?;
+    write_flushed(&output, &recipient.encrypt(&plain)?).with_context(|| format!("writing {}", output.display()))?;
     println!("{}", output.display());
     Ok(())
+}
+
+/// The user may delete the plain text next, so a power cut must not leave this file empty.
+fn write_flushed(path: &Path, text: &str) -> std::io::Result<()> {
+    let mut file = std::fs::File::create(path)?;
+    std::io::Write::write_all(&mut file, text.as_bytes())?;
+    // A device or pipe cannot be flushed.
+    if file.metadata()?.is_file() { file.sync_all() } else { Ok(()) }
 }

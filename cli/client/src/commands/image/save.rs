@@ -60,6 +60,7 @@ async fn replace(answer: Response<Incoming>, output: &Path) -> anyhow::Result<()
         let mut file =
             tokio::fs::File::create(&partial).await.with_context(|| format!("create {}", partial.display()))?;
         copy(answer, &mut file).await?;
+        file.sync_all().await.with_context(|| format!("flush {}", partial.display()))?;
         fs::rename(&partial, output).with_context(|| format!("rename to {}", output.display()))
     };
     let written = written.await;

@@ -107,7 +107,12 @@ impl Volume {
             .output();
         let copy = copy.await.context("starting cp")?;
         ensure!(copy.status.success(), "copying {}: {}", self.name, String::from_utf8_lossy(&copy.stderr).trim());
-        fs::rename(&mark, folder.join(COMPLETE)).with_context(|| format!("renaming {}", mark.display()))
+        // Otherwise a power cut could leave empty files in a copy that counts as complete. `sync` is used because the
+        // client also runs on systems without syncfs(2).
+        let flush = Command::new("sync").arg("--file-system").arg(&content).output().await.context("starting sync")?;
+        ensure!(flush.status.success(), "flushing {}: {}", self.name, String::from_utf8_lossy(&flush.stderr).trim());
+        fs::rename(&mark, folder.join(COMPLETE)).with_context(|| format!("renaming {}", mark.display()))?;
+        skep_io::file::flush_name(&mark).with_context(|| format!("flushing {}", folder.display()))
     }
 }
 
