@@ -12,12 +12,21 @@ find_lab_programs() {
   done
 }
 
+# What `skep lab up --disks` runs.
+find_disk_programs() {
+  local program
+  for program in xfsprogs:usr/sbin/mkfs.xfs e2fsprogs:usr/sbin/mkfs.ext4; do
+    debian_program "${program%:*}" "${program#*:}" || fail "the tests need the package ${program%:*}, which cannot be downloaded: $by_apt"
+  done
+}
+
 # What the unit and kernel tests run.
 find_tools() {
   local program
   find_lab_programs
+  find_disk_programs
   for program in iproute2:usr/sbin/bridge procps:usr/{bin/ps,bin/kill,sbin/sysctl} curl:usr/bin/curl skopeo:usr/bin/skopeo \
-    docker-registry:usr/bin/docker-registry xfsprogs:usr/sbin/{mkfs.xfs,xfs_io,xfs_growfs} e2fsprogs:usr/sbin/mkfs.ext4; do
+    docker-registry:usr/bin/docker-registry xfsprogs:usr/sbin/{xfs_io,xfs_growfs}; do
     debian_program "${program%:*}" "${program#*:}" || fail "the tests need the package ${program%:*}, which cannot be downloaded"
   done
   debian_program runc usr/sbin/runc || left_out 'runc' "$by_apt"

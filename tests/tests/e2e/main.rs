@@ -76,6 +76,7 @@ mod names;
 mod one_off;
 mod pins;
 mod placement;
+mod power_cuts;
 mod previews;
 mod privileges;
 mod prometheus;
