@@ -12,8 +12,9 @@ from lab import NODES, run
 
 
 def disk(node: str) -> tuple[str, str]:
-    """Its file, and where it is mounted."""
-    return f"{os.getcwd()}/{node}.disk", f"{os.environ['SKEP_LAB']}/{node}/root/volumes"
+    """Its file, and where it is mounted. The file is on the node's own disk, so a power cut stops the writes to both."""
+    home = f"{os.environ['SKEP_LAB']}/{node}"
+    return f"{home}/volumes.disk", f"{home}/root/volumes"
 
 
 def mount(node: str) -> None:

@@ -101,7 +101,7 @@ def talk_to(node: str) -> None:
 
 
 def up(options: str = "--separate-files") -> None:
-    run(f"skep lab up --managers 3 --workers 0 {options} --daemon-arg=--kubernetes-addr=0.0.0.0:6443")
+    run(f"skep lab up --managers 3 --workers 0 --disks ext4 {options} --daemon-arg=--kubernetes-addr=0.0.0.0:6443")
     talk_to("m1")
 
 

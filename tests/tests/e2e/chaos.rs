@@ -89,7 +89,7 @@ impl Drop for Run {
 
 impl Run {
     fn new(seed: u64, seconds: u64) -> Self {
-        let options = ["--disk-faults", "--daemon-arg=--kubernetes-addr=0.0.0.0:6443"];
+        let options = ["--disks=ext4", "--disk-faults", "--daemon-arg=--kubernetes-addr=0.0.0.0:6443"];
         // The nodes see the host's files, because their small disks are mounted from there.
         let lab = Lab::up_below(&std::env::temp_dir(), 3, 2, &options);
         images::load_busybox(&lab);
