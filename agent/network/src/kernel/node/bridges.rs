@@ -85,7 +85,8 @@ impl Inner {
             Ok(()) => Ok(bridge),
             Err(error) => {
                 self.state().bridges.remove(&name);
-                let undone = node::delete_bridge(&self.config, &self.netns, &bridge).and(self.write_bridges());
+                let undone =
+                    node::delete_bridge(&self.config, &self.netns, &bridge).and(self.write_without_removed_bridge());
                 if let Err(error) = undone {
                     tracing::warn!(%error, "cannot clean up after a failed bridge creation");
                 }
@@ -177,9 +178,18 @@ impl Inner {
         };
         self.load_node_rules()?;
         node::delete_bridge(&self.config, &self.netns, &bridge)?;
+        self.write_without_removed_bridge()
+    }
+
+    /// The list loses the bridge before the other records lose its settings. In the order of [`Self::write_bridges`], an
+    /// interruption would leave the bridge with the default gateway and options.
+    fn write_without_removed_bridge(&self) -> Result<(), NetworkError> {
+        let bridges = self.state().bridges.values().cloned().collect();
+        self.write_bridge_list(bridges)?;
         self.write_bridges()
     }
 
+    /// Writes the settings first, so that no listed bridge lacks its own.
     pub(crate) fn write_bridges(&self) -> Result<(), NetworkError> {
         let bridges: Vec<Bridge> = self.state().bridges.values().cloned().collect();
         let asked: BTreeMap<String, Addressing> = bridges
@@ -200,6 +210,10 @@ impl Inner {
             .map(|bridge| (bridge.name.clone(), bridge.extras.clone()))
             .collect();
         record::write_durable(&self.config.state_dir.join("extras.record"), &extras)?;
+        self.write_bridge_list(bridges)
+    }
+
+    fn write_bridge_list(&self, bridges: Vec<Bridge>) -> Result<(), NetworkError> {
         let ipv6: Vec<Option<Bridge6>> = bridges.iter().map(|bridge| bridge.ipv6).collect();
         record::write_durable(&self.config.state_dir.join("bridges.record"), &(bridges, ipv6))
     }
