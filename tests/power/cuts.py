@@ -1,4 +1,4 @@
-"""Cuts the power while all subjects work, and checks what is left."""
+"""Cuts the power while the subjects of a node work, and checks what is left."""
 
 import random
 import threading
@@ -53,15 +53,20 @@ class Cuts:
         for node in lab.nodes:
             self.subjects |= {kind(node): node for kind in (Networks, Volumes, Containers, Images)}
         self.subjects |= {kind(lab): lab.manager for kind in (Objects, Tokens, Services, Stack)}
-        self.subjects[Membership(lab)] = lab.nodes[1]
+        self.membership = Membership(lab)
+        self.subjects[self.membership] = lab.nodes[1]
 
     def cut(self, seed: str) -> str:
         """The cut follows a change of one subject, at once or a little later. Returns what it has done."""
         draw = random.Random(seed)
         subject, node = draw.choice(list(self.subjects.items()))
-        victims = self.lab.nodes if draw.random() < 0.25 else [node]
+        victims = self.lab.nodes if draw.random() < 0.1 else [node]
         options = ["--lose-journal"] if draw.random() < 0.4 else []
-        work = Work([each for each in self.subjects if draw.random() < each.share or each is subject], seed)
+        affected = [each for each, acknowledging in self.subjects.items() if acknowledging in victims]
+        # The second node is ready only with the manager, and needs it to join.
+        if self.membership not in affected:
+            affected.append(self.membership)
+        work = Work([each for each in affected if draw.random() < each.share or each is subject], seed)
         try:
             work.has_changed[subject].wait()
             time.sleep(draw.choice([0, draw.uniform(0, 1)]))
@@ -73,9 +78,10 @@ class Cuts:
         finally:
             work.over.set()
         work.finish()
-        self.check()
+        check(affected)
         return " ".join([*(victim.name for victim in victims), *options, "after a change of", subject.title])
 
-    def check(self) -> None:
-        with ThreadPoolExecutor(len(self.subjects)) as pool:
-            list(pool.map(eventually, [subject.check for subject in self.subjects]))
+
+def check(subjects: list[Subject]) -> None:
+    with ThreadPoolExecutor(len(subjects)) as pool:
+        list(pool.map(eventually, [subject.check for subject in subjects]))

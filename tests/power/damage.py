@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from cuts import Cuts
+from cuts import Cuts, check
 from lab import Fault, eventually, run
 from node_subjects import Containers
 
@@ -37,7 +37,7 @@ def damage_each_file(cuts: Cuts, seed: int) -> int:
         # A container's first step only creates it.
         for slot in subject.slots * (3 if isinstance(subject, Containers) else 1):
             subject.step(slot, draw)
-    cuts.check()
+    check(list(cuts.subjects))
     run("sync", "--file-system", node.home)
     lab.command("power-off", node.name)
     intact = lab.folder / "intact"
