@@ -24,7 +24,9 @@ pub(super) fn write_etc(paths: &Paths, contents: &EtcContents) -> io::Result<()>
     let given = paths.dir.join("resolv.conf.given");
     let last = fs::read(&given).unwrap_or_default();
     let now = fs::read(&files.resolv_conf).unwrap_or_default();
-    if is_intact(&now) && is_intact(&last) && now != last && now != contents.resolv_conf.as_bytes() {
+    // An edit that only removes the last lines ends with a whole line.
+    let is_truncated = last.starts_with(&now) && !now.ends_with(b"\n");
+    if is_intact(&now) && is_intact(&last) && !is_truncated && now != last && now != contents.resolv_conf.as_bytes() {
         return Ok(());
     }
     overwrite(&files.resolv_conf, &contents.resolv_conf)?;
@@ -54,7 +56,9 @@ mod tests {
         let paths = Paths { dir: dir.path().to_owned() };
         let contents = EtcContents { resolv_conf: "given\n".into(), ..EtcContents::default() };
         write_etc(&paths, &contents).unwrap();
-        for (found, expected) in [("edited\n", "edited\n"), ("", "given\n"), ("\0\0\0\0\0\0", "given\n")] {
+        for (found, expected) in
+            [("edited\n", "edited\n"), ("", "given\n"), ("giv", "given\n"), ("\0\0\0\0\0\0", "given\n")]
+        {
             fs::write(paths.etc().resolv_conf, found).unwrap();
             write_etc(&paths, &contents).unwrap();
             assert_eq!(fs::read_to_string(paths.etc().resolv_conf).unwrap(), expected);
