@@ -2,6 +2,8 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use crate::Untraced;
+
 /// Each message is complete, so no variant has a `source`. Paths are escaped for a terminal.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -11,6 +13,14 @@ pub enum Error {
     Cancelled,
     #[error("cannot {action} {path}: {cause}")]
     Disk { action: &'static str, path: String, cause: io::Error },
+    /// The disk of the folder that is copied has lost data.
+    #[error("cannot {action} {path}: {cause}")]
+    SourceDisk { action: &'static str, path: String, cause: io::Error },
+    /// A scrub has found that the copy is not what the rounds took it for.
+    #[error("{path} {how}")]
+    Differs { path: String, how: &'static str },
+    #[error("the round may lack changes: {0}")]
+    TracingEnded(Untraced),
     #[error("cannot copy {path}: {reason}")]
     Unsupported { path: String, reason: &'static str },
     #[error("{path} changed during the last pass: stop whatever still writes to it")]

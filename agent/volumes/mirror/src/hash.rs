@@ -13,14 +13,14 @@ pub const BLOCK: usize = 8192;
 
 pub type Hash = [u8; 16];
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
     Gcm,
     /// For processors without AES instructions, such as that of the Raspberry Pi 4.
     Poly1305,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Key {
     pub algorithm: Algorithm,
     pub secret: [u8; 32],
@@ -39,6 +39,12 @@ impl Key {
     }
 }
 
+impl std::fmt::Debug for Key {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Key").finish_non_exhaustive()
+    }
+}
+
 impl Hasher {
     pub fn new(key: &Key) -> Self {
         let algorithm = match key.algorithm {
@@ -53,6 +59,11 @@ impl Hasher {
     pub fn block(&mut self, content: &[u8]) -> Hash {
         static ZEROS: [u8; BLOCK] = [0; BLOCK];
         self.hash(content, &ZEROS[content.len().min(BLOCK)..])
+    }
+
+    /// The hash of a block of zeros.
+    pub fn zeros(&mut self) -> Hash {
+        self.block(&[])
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) -> Hash {

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! [`LocalCopy`] runs the same passes on one node. [`Standby`] receives them in rounds, for a group of folders that is
-//! only ever seen complete; [`Primary`] sends them.
+//! only ever seen complete; [`Primary`] sends them. Between the rounds, both compare their disks with what they have
+//! sent and received.
 //!
 //! All calls block. The streams and the content of both folders are untrusted: nothing outside a root is read or
 //! written. `README.md` has the format, and the rules by which a pass skips a file.
@@ -23,6 +24,7 @@ mod path;
 mod primary;
 mod progress;
 mod replica;
+mod scrub;
 mod source;
 mod spool;
 mod standby;
@@ -40,6 +42,7 @@ pub use local::{LocalCopy, has_clones};
 pub use primary::Primary;
 pub use progress::Progress;
 pub use replica::Replica;
+pub use scrub::Scrubbed;
 pub use source::Source;
 pub use spool::Spool;
 pub use standby::{Generation, Standby};

@@ -12,9 +12,11 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::Root;
 use crate::local::can_clone;
-use crate::source::{Capture, Traced};
+use crate::scrub::Scrub;
+use crate::source::{Capture, Traced, Verifier};
+use crate::trace::Trial;
 use crate::write::Written;
-use crate::{Error, LocalCopy, Pass, Progress, Source, Spool, Tracing, Untraced};
+use crate::{Error, LocalCopy, Pass, Progress, Scrubbed, Source, Spool, Tracing, Untraced};
 
 /// A step of catching up that reads fewer bytes than this leaves little for the pause.
 const CAUGHT_UP: u64 = 8 << 20;
@@ -25,7 +27,10 @@ pub struct Primary {
     pub(crate) sources: Vec<Source>,
     /// One for each source, which reads it; empty without reflinks, and if the sources are traced.
     pub(crate) clones: Vec<LocalCopy>,
+    /// If the sources are traced.
+    trial: Option<Trial>,
     untraced: Option<Untraced>,
+    scrub: Scrub,
     scratch: PathBuf,
     /// The last pass of each source so far. Only a traced one has a capture.
     spools: Vec<(Spool, Option<Capture>)>,
@@ -45,11 +50,12 @@ impl Primary {
         progress: &Progress,
     ) -> Result<Self, Error> {
         let dir = Root::create_all(scratch)?;
-        let (mut subscriptions, untraced) = match tracing.map(|tracing| tracing.subscribe(roots, scratch)) {
-            Some(Ok(subscriptions)) => (subscriptions, None),
-            other => (Vec::new(), other.and_then(Result::err)),
+        let (trial, untraced) = match tracing.map(|tracing| tracing.start(roots, scratch)) {
+            Some(Ok(trial)) => (Some(trial), None),
+            Some(Err(why)) => (None, Some(why)),
+            None => (None, None),
         };
-        let mut has_clones = subscriptions.is_empty();
+        let mut has_clones = trial.is_none();
         for root in roots {
             has_clones = has_clones && can_clone(&Root::open(root)?, &dir)?;
         }
@@ -63,11 +69,24 @@ impl Primary {
                 sources.push(Source::open(&dir.join("_data"), inventories)?);
             } else {
                 let mut source = Source::open(root, inventories)?;
-                source.traced = subscriptions.pop().map(Traced::new);
+                source.traced = trial.as_ref().map(|trial| Traced::new(trial.subscribe()));
                 sources.push(source);
             }
         }
-        Ok(Self { sources, clones, untraced, scratch: scratch.into(), spools: Vec::new(), is_captured: false })
+        Ok(Self {
+            sources,
+            clones,
+            trial,
+            untraced,
+            scrub: Scrub::default(),
+            scratch: scratch.into(),
+            spools: Vec::new(),
+            is_captured: false,
+        })
+    }
+
+    pub fn is_traced(&self) -> bool {
+        self.trial.is_some()
     }
 
     /// Why the rounds cost more than what has changed.
@@ -111,11 +130,19 @@ impl Primary {
         Ok(())
     }
 
-    /// Sends the rest of the round. The writers may run again. Fails unless `capture` has succeeded.
+    /// Sends the rest of the round. The writers may run again.
+    ///
+    /// # Errors
+    /// Unless `capture` has succeeded. [`Error::TracingEnded`] if the kernel's records no longer arrive, and
+    /// [`Error::Differs`] if they lack a change that the scrub has found: the standby then drops the round.
     pub fn send(&mut self, out: &mut impl Write, progress: &Progress) -> Result<(), Error> {
         if !std::mem::take(&mut self.is_captured) {
             return Err(Error::Interrupted);
         }
+        if let Some(trial) = &mut self.trial {
+            trial.repeat().map_err(Error::TracingEnded)?;
+        }
+        self.sources.iter().try_for_each(Source::check_suspects)?;
         for (source, (spool, capture)) in self.sources.iter().zip(self.spools.drain(..)) {
             spool.send(out)?;
             capture.map_or(Ok(()), |capture| capture.end(source, out))?;
@@ -128,5 +155,17 @@ impl Primary {
             }
         }
         Ok(())
+    }
+
+    /// Compares the next part of the folders with what the rounds have sent, while the writers run. Call it after
+    /// `send`. What it has compared is verified once the next `send` has succeeded.
+    ///
+    /// # Errors
+    /// After [`Error::Differs`], open both sides again: the first round then repairs the copy. After any other error
+    /// the rounds can continue, and the next step begins at the next name.
+    pub fn scrub(&mut self, budget: u64, progress: &Progress) -> Result<Scrubbed, Error> {
+        let mut originals = self.clones.iter().map(|clone| &clone.source);
+        let verifiers = self.sources.iter_mut().map(|source| Verifier { source, original: originals.next() });
+        self.scrub.step(&mut verifiers.collect::<Vec<_>>(), budget, progress)
     }
 }

@@ -2,22 +2,23 @@
 
 use std::io::{self, Read, Write};
 
-use ring::digest::{Context as Sha, SHA256, SHA256_OUTPUT_LEN};
+use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use rustix::fs::OFlags;
 
 use crate::Error;
 use crate::disk::{Context, Root};
 use crate::table::Shape;
 
-const FORMAT: [u8; 4] = 1u32.to_le_bytes();
 const UNFINISHED: &[u8] = b"unfinished";
 
 /// Replaces the file atomically and durably.
-pub fn write(dir: &Root, name: &[u8], body: &[u8]) -> Result<(), Error> {
+pub fn write(dir: &Root, name: &[u8], format: u32, body: &[u8]) -> Result<(), Error> {
+    let content = [&format.to_le_bytes(), body].concat();
     remove_if_present(dir, UNFINISHED)?;
     let write = || {
         let handle = dir.create(UNFINISHED, &Shape::File)?;
-        [&FORMAT, body, &checksum(body)].into_iter().try_for_each(|part| handle.file().write_all(part))?;
+        handle.file().write_all(&content)?;
+        handle.file().write_all(digest(&SHA256, &content).as_ref())?;
         handle.file().sync_all()?;
         dir.rename(UNFINISHED, name)
     };
@@ -25,17 +26,21 @@ pub fn write(dir: &Root, name: &[u8], body: &[u8]) -> Result<(), Error> {
     dir.sync(b"")
 }
 
-/// The body, or `None` if there is no such file.
-pub fn read(dir: &Root, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+/// The body, or `None` if there is no such file. Its format is at most `latest_format`.
+pub fn read(dir: &Root, name: &[u8], latest_format: u32) -> Result<Option<Vec<u8>>, Error> {
     let mut bytes = Vec::new();
     match dir.open_inode(name, OFlags::RDONLY).and_then(|(handle, _)| handle.file().read_to_end(&mut bytes)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result.context("read", dir, name)?,
     };
-    match bytes.strip_prefix(&FORMAT).and_then(<[u8]>::split_last_chunk) {
-        Some((body, sum)) if *sum == checksum(body) => Ok(Some(body.to_vec())),
-        _ => Err(damaged(dir, name)),
+    if let Some((content, sum)) = bytes.split_last_chunk::<SHA256_OUTPUT_LEN>()
+        && sum == digest(&SHA256, content).as_ref()
+        && let Some((format, body)) = content.split_first_chunk()
+        && u32::from_le_bytes(*format) <= latest_format
+    {
+        return Ok(Some(body.to_vec()));
     }
+    Err(damaged(dir, name))
 }
 
 /// Returns whether the file was there. The removal is not yet durable.
@@ -49,11 +54,4 @@ pub fn remove_if_present(dir: &Root, name: &[u8]) -> Result<bool, Error> {
 pub fn damaged(dir: &Root, name: &[u8]) -> Error {
     let cause = io::Error::new(io::ErrorKind::InvalidData, "it is damaged, or a newer version has written it");
     Error::Disk { action: "read", path: dir.shown(name), cause }
-}
-
-fn checksum(body: &[u8]) -> [u8; SHA256_OUTPUT_LEN] {
-    let mut sha = Sha::new(&SHA256);
-    sha.update(&FORMAT);
-    sha.update(body);
-    sha.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

@@ -87,6 +87,12 @@ impl Table {
         self.names.iter().map(|(path, id)| (path, *id))
     }
 
+    /// The first name from this bound on.
+    pub fn first_name(&self, from: Bound<&[u8]>) -> Option<(SharedPath, InodeId)> {
+        let (path, id) = self.names.range::<[u8], _>((from, Bound::Unbounded)).next()?;
+        Some((path.clone(), *id))
+    }
+
     /// The names in a folder, in byte order. It takes no time for what is below them.
     pub fn children<'a>(&'a self, folder: &[u8]) -> impl Iterator<Item = (&'a [u8], InodeId)> + use<'a> {
         let prefix = if folder.is_empty() { Vec::new() } else { [folder, b"/"].concat() };
@@ -210,4 +216,11 @@ impl Inode {
 /// How many blocks a file of `size` bytes spans.
 pub fn block_count(size: u64) -> u64 {
     size.div_ceil(BLOCK as u64)
+}
+
+/// Splits off the blocks whose numbers are below `end`.
+pub fn take_before<'a>(end: u64, blocks: &mut &'a [Block]) -> &'a [Block] {
+    let (taken, rest) = blocks.split_at(blocks.partition_point(|block| block.number < end));
+    *blocks = rest;
+    taken
 }

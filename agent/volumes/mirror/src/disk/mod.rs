@@ -10,6 +10,6 @@ pub mod sys;
 
 pub use content::{CHUNK, Chunks, whole_blocks};
 pub use handle::Handle;
-pub use root::{Context, Root, is_replaced};
+pub use root::{Context, Root, is_disk_failure, is_replaced};
 pub use scan::{Entry, Lister, find_change, scan};
 pub use status::{Stamp, Status};

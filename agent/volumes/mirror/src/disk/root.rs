@@ -29,6 +29,9 @@ pub struct Root {
 /// Adds to the error of a system call what was tried, and on which path.
 pub trait Context<T> {
     fn context(self, action: &'static str, root: &Root, path: &[u8]) -> Result<T, Error>;
+
+    /// For a call that reads or flushes a source, whose disk may have failed.
+    fn source_context(self, action: &'static str, root: &Root, path: &[u8]) -> Result<T, Error>;
 }
 
 impl Root {
@@ -158,6 +161,21 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     fn context(self, action: &'static str, root: &Root, path: &[u8]) -> Result<T, Error> {
         self.map_err(|cause| Error::Disk { action, path: root.shown(path), cause: cause.into() })
     }
+
+    fn source_context(self, action: &'static str, root: &Root, path: &[u8]) -> Result<T, Error> {
+        match self.map_err(Into::into) {
+            Err(cause) if is_disk_failure(&cause) => Err(Error::SourceDisk { action, path: root.shown(path), cause }),
+            result => result.context(action, root, path),
+        }
+    }
+}
+
+/// Whether the error of a read or a flush means that data is lost. A thinly provisioned disk reports `ENOSPC`.
+pub fn is_disk_failure(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::NOSPC | Errno::NODATA | Errno::UCLEAN | Errno::BADMSG)
+    )
 }
 
 /// Whether the error means that a writer has removed a name, or given it to an inode of another type.

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::os::fd::AsFd;
 
-use rustix::fs::{self, AtFlags, FileType, Statx, StatxAttributes, StatxFlags};
+use rustix::fs::{self, AtFlags, FileType, Statx, StatxAttributes, StatxFlags, StatxTimestamp};
 use rustix::io::Result;
 
 use crate::table::{Identity, Shape};
@@ -50,8 +50,13 @@ impl Status {
         Stamp {
             identity: Identity { number: stx_ino, born: NonZeroU32::MIN.saturating_add(stx_btime.tv_nsec) },
             size: if self.file_type() == FileType::RegularFile { stx_size } else { 0 },
-            changed: stx_ctime.tv_sec.saturating_mul(1_000_000_000).saturating_add(stx_ctime.tv_nsec.into()),
+            changed: nanoseconds(stx_ctime),
         }
+    }
+
+    /// The mtime in nanoseconds.
+    pub fn modified(&self) -> i64 {
+        nanoseconds(self.0.stx_mtime)
     }
 
     /// In bytes.
@@ -76,4 +81,8 @@ impl Status {
     pub fn is_immutable(&self) -> bool {
         self.0.stx_attributes.intersects(StatxAttributes::IMMUTABLE | StatxAttributes::APPEND)
     }
+}
+
+fn nanoseconds(time: StatxTimestamp) -> i64 {
+    time.tv_sec.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec.into())
 }

@@ -9,6 +9,7 @@ use rustix::io::Errno;
 
 /// `f_type` of statfs(2).
 pub const XFS: u32 = 0x5846_5342;
+const FIEMAP: libc::Ioctl = libc::_IOWR::<FiemapHeader>(b'f' as u32, 11);
 const EXTENTS_PER_CALL: usize = 512;
 
 /// `struct fiemap` of linux/fiemap.h, with room for its answer.
@@ -49,14 +50,30 @@ impl Fiemap {
     pub fn read(&mut self, file: BorrowedFd<'_>, range: &Range<u64>) -> io::Result<&[FiemapExtent]> {
         let (start, length, capacity) = (range.start, range.end - range.start, EXTENTS_PER_CALL as u32);
         self.header = FiemapHeader { start, length, capacity, ..FiemapHeader::default() };
-        let request = libc::_IOWR::<FiemapHeader>(b'f'.into(), 11);
         // SAFETY: `self` has the layout of this request, and the kernel writes at most `capacity` extents into it.
-        let result = unsafe { libc::ioctl(file.as_raw_fd(), request, std::ptr::from_mut(self)) };
+        let result = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP, std::ptr::from_mut(self)) };
         if result < 0 { Err(io::Error::last_os_error()) } else { Ok(&self.extents[..self.header.mapped as usize]) }
     }
 }
 
-/// Writes the file's dirty pages and waits for them, which write-protects them in every mapping.
+/// Like [`write_back`], for a file that another program writes.
+///
+/// sync_file_range(2) and fsync(2) mark a write error as seen, so that the program's fsync(2) on a descriptor that it
+/// opens later would succeed. `FIEMAP_FLAG_SYNC` returns the error without that. It may lock the file against
+/// writers, so most pages are written before it.
+pub fn write_back_keeping_errors(file: BorrowedFd<'_>) -> io::Result<()> {
+    const SYNC: u32 = 1;
+
+    start_write_back(file)?;
+    // These are the pages that became dirty during the first call.
+    start_write_back(file)?;
+    let mut header = FiemapHeader { length: 1, flags: SYNC, ..FiemapHeader::default() };
+    // SAFETY: `header` has the layout of this request, and its capacity of 0 lets the kernel write no extent.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), FIEMAP, &raw mut header) };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Writes the dirty pages of a file of our own and waits for them, which write-protects them in every mapping.
 pub fn write_back(file: BorrowedFd<'_>) -> io::Result<()> {
     sync_file_range(
         file,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use self::state::Circumstances;
 use crate::disk::{Context, Root, Status, sys};
 use crate::hash::{Hasher, Key};
-use crate::replica::survey;
+use crate::replica::{Reading, survey};
 use crate::source::Output;
 use crate::write::{Unsynced, Writer};
 use crate::{Error, Pass, PassSummary, Progress, Source};
@@ -41,8 +41,9 @@ impl LocalCopy {
             Some((key, table)) => (key, table, Unsynced::nothing()),
             None => {
                 let key = Key::generate()?;
+                let reading = if clones { Reading::NoContent } else { Reading::Content };
                 // An interrupted copy may have left data that are only in the page cache.
-                (key, survey(&copy, &mut Hasher::new(&key), !clones, progress)?, Unsynced::Everything)
+                (key, survey(&copy, &mut Hasher::new(&key), reading, progress)?, Unsynced::Everything)
             }
         };
         let mut writer = Writer::new(copy, unsynced);

@@ -11,6 +11,7 @@ use crate::table::{Identity, InodeId, Table};
 use crate::wire::{Encode, Input, fields, inventory};
 use crate::{Error, Pass, Progress, stored};
 
+const FORMAT: u32 = 1;
 const FILE: &[u8] = b"state";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -43,12 +44,12 @@ pub fn keep(dir: &Root, circumstances: &Circumstances, key: &Key, table: &Table)
         let (number, born) = inode.origin.map_or((0, 0), |origin| (origin.number, origin.born.get()));
         fields!(&mut body, number, born, inode.settled_at, inode.allocated);
     }
-    stored::write(dir, FILE, &body)
+    stored::write(dir, FILE, FORMAT, &body)
 }
 
 /// Removes the state durably, and returns it if it is intact and was kept under the `present` circumstances.
 pub fn take(dir: &Root, present: impl FnOnce() -> Result<Circumstances, Error>) -> Result<Option<(Key, Table)>, Error> {
-    let state = stored::read(dir, FILE).ok().flatten().and_then(|body| decode(&body).ok());
+    let state = stored::read(dir, FILE, FORMAT).ok().flatten().and_then(|body| decode(&body).ok());
     let state = match state {
         Some((circumstances, key, table)) if circumstances == present()? => Some((key, table)),
         _ => None,

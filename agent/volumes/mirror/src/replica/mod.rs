@@ -4,12 +4,13 @@ mod apply;
 mod blocks;
 mod edit;
 mod survey;
+mod verify;
 
 use std::io::{Read, Write};
 use std::path::Path;
 
 pub use self::blocks::BlockList;
-pub use self::survey::survey;
+pub use self::survey::{Reading, survey};
 use crate::disk::Root;
 use crate::hash::{Hasher, Key};
 use crate::table::Table;
@@ -20,7 +21,7 @@ use crate::{Error, PassSummary, Progress};
 /// The receiving side of a copy.
 pub struct Replica {
     pub(crate) root: Root,
-    key: Key,
+    pub(crate) key: Key,
     pub(crate) hasher: Hasher,
     pub(crate) table: Table,
     unsynced: Unsynced,
@@ -32,10 +33,14 @@ impl Replica {
     ///
     /// The other node can create set-id programs and devices in `root`, so its parent should be closed to other users.
     pub fn open(root: &Path, progress: &Progress) -> Result<Self, Error> {
+        Self::open_with(root, Key::generate()?, Reading::Content, progress)
+    }
+
+    pub(crate) fn open_with(root: &Path, key: Key, reading: Reading, progress: &Progress) -> Result<Self, Error> {
         progress.check()?;
-        let (root, key) = (Root::create_all(root)?, Key::generate()?);
+        let root = Root::create_all(root)?;
         let mut hasher = Hasher::new(&key);
-        let table = survey(&root, &mut hasher, true, progress)?;
+        let table = survey(&root, &mut hasher, reading, progress)?;
         // An interrupted copy may have left data that are only in the page cache.
         Ok(Self { root, key, hasher, table, unsynced: Unsynced::Everything, is_interrupted: false })
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use rustix::fs::OFlags;
+use rustix::fs::{Advice, OFlags, fadvise};
 
 use crate::disk::{CHUNK, Chunks, Context, Entry, Root, scan};
 use crate::hash::{BLOCK, Hasher};
@@ -10,8 +10,16 @@ use crate::table::{Block, Identity, Inode, Shape, Table};
 use crate::wire::hash_attributes;
 use crate::{Error, Pass, Progress};
 
-/// Unless `reads_content`, the table has no blocks.
-pub fn survey(root: &Root, hasher: &mut Hasher, reads_content: bool, progress: &Progress) -> Result<Table, Error> {
+#[derive(Clone, Copy, PartialEq)]
+pub enum Reading {
+    /// The table gets no blocks.
+    NoContent,
+    Content,
+    /// The content as the disk has it, which may differ from the page cache.
+    ContentOnDisk,
+}
+
+pub fn survey(root: &Root, hasher: &mut Hasher, reading: Reading, progress: &Progress) -> Result<Table, Error> {
     let mut table = Table::default();
     let entries = scan(root, &table, Pass::Live, progress)?;
     // The first name of each inode that has several, and how many of them are in the tree.
@@ -30,7 +38,7 @@ pub fn survey(root: &Root, hasher: &mut Hasher, reads_content: bool, progress: &
             table.create(entry.path.clone(), Shape::Foreign)?;
         } else {
             let id = table.create(entry.path.clone(), entry.shape.clone())?;
-            read(root, entry, &mut table[id], hasher, reads_content.then_some(&mut buffer), progress)?;
+            read(root, entry, &mut table[id], hasher, reading, &mut buffer, progress)?;
         }
     }
     Ok(table)
@@ -41,7 +49,8 @@ fn read(
     entry: &Entry,
     inode: &mut Inode,
     hasher: &mut Hasher,
-    buffer: Option<&mut [u8]>,
+    reading: Reading,
+    buffer: &mut [u8],
     progress: &Progress,
 ) -> Result<(), Error> {
     let path = &*entry.path;
@@ -50,8 +59,13 @@ fn read(
     inode.attributes = Some(hash_attributes(hasher, &attributes));
     inode.size = status.stamp().size;
     inode.allocated = status.allocated();
-    let Some(buffer) = buffer else { return Ok(()) };
-    let mut blocks = Vec::with_capacity(usize::from(inode.size > 0));
+    if reading == Reading::NoContent || inode.size == 0 {
+        return Ok(());
+    }
+    if reading == Reading::ContentOnDisk {
+        fadvise(handle.file(), 0, None, Advice::DontNeed).context("read", root, path)?;
+    }
+    let mut blocks = Vec::with_capacity(1);
     let mut chunks = Chunks::new(handle.file(), inode.size);
     while let Some((first, chunk)) = chunks.next(buffer).context("read", root, path)? {
         progress.check()?;

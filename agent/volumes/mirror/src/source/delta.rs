@@ -11,7 +11,7 @@ use super::pass::Sender;
 use super::settle::Now;
 use crate::disk::{CHUNK, Chunks, Context, Entry, Handle, Status, is_replaced};
 use crate::hash::BLOCK;
-use crate::table::{Block, InodeId, Shape, block_count};
+use crate::table::{Block, InodeId, Shape, block_count, take_before};
 use crate::wire::{Record, hash_attributes};
 use crate::{Error, Pass};
 
@@ -40,7 +40,7 @@ pub fn send(
     let Some((handle, status)) = open(sender, entry)? else { return Ok(None) };
     let (source, stamp) = (&mut *sender.source, status.stamp());
     let is_settled = source.written.is_none()
-        && source.rules.settle(kind, now, &handle, &entry.shape, &stamp).context("flush", &source.root, path)?;
+        && source.rules.settle(kind, now, &handle, &entry.shape, &stamp).source_context("flush", &source.root, path)?;
     let attributes = handle.attributes(&status).context("read the attributes of", &source.root, path)?;
     let hash = Some(hash_attributes(&mut source.hasher, &attributes));
 
@@ -55,9 +55,11 @@ pub fn send(
     let differs = (source.table[id].attributes, source.table[id].size) != (hash, stamp.size);
     let ranges = match (&source.written, &mut source.traced) {
         (Some(written), _) => written.ranges(&source.table[id], &stamp),
-        (None, Some(traced)) => {
-            traced.select(kind, &handle, &status, (id, &source.table[id])).context("flush", &source.root, path)?
-        }
+        (None, Some(traced)) => traced.select(kind, &handle, &status, (id, &source.table[id])).source_context(
+            "flush",
+            &source.root,
+            path,
+        )?,
         (None, None) => None,
     };
     let old_blocks = std::mem::take(&mut source.table[id].blocks);
@@ -163,7 +165,9 @@ impl Delta<'_, '_, '_> {
         blocks: &mut Vec<Block>,
         buffer: &mut [u8],
     ) -> Result<(), Error> {
-        while let Some((first, chunk)) = chunks.next(buffer).context("read", &self.sender.source.root, self.path)? {
+        while let Some((first, chunk)) =
+            chunks.next(buffer).source_context("read", &self.sender.source.root, self.path)?
+        {
             self.sender.progress.check()?;
             self.sender.summary.read += chunk.len() as u64;
             self.punch_before(first, old)?;
@@ -206,10 +210,4 @@ impl Delta<'_, '_, '_> {
         }
         self.sender.out.push(record)
     }
-}
-
-fn take_before<'a>(end: u64, blocks: &mut &'a [Block]) -> &'a [Block] {
-    let (taken, rest) = blocks.split_at(blocks.partition_point(|block| block.number < end));
-    *blocks = rest;
-    taken
 }

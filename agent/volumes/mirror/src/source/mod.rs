@@ -7,7 +7,9 @@ mod pass;
 mod plan;
 mod scope;
 pub(crate) mod settle;
+mod suspects;
 mod traced;
+mod verify;
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -15,6 +17,7 @@ use std::path::Path;
 pub use self::capture::Capture;
 pub use self::output::Output;
 pub use self::traced::Traced;
+pub use self::verify::Verifier;
 use crate::disk::{Root, Stamp};
 use crate::hash::{Hasher, Key};
 use crate::table::{InodeId, Table};

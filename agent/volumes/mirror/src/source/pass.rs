@@ -31,6 +31,9 @@ struct Parking {
 pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progress) -> Result<PassSummary, Error> {
     source.traced.iter_mut().for_each(Traced::begin_round);
     let (entries, plan) = scan_all(source, kind, progress)?;
+    if let Some(traced) = &mut source.traced {
+        traced.index(&entries);
+    }
     let targets = &plan.targets;
     let files = entries.iter().filter(|entry| entry.shape != Shape::Folder).count() as u64;
     let inodes = (0..).zip(entries.iter().zip(targets)).filter(|(position, (_, target))| target.first == *position);
@@ -52,7 +55,7 @@ pub fn send(source: &mut Source, kind: Pass, out: Output<'_>, progress: &Progres
     let targets = sender.compare(&entries, plan)?;
     let digest = match kind {
         Pass::Live => {
-            index(sender.source, &entries, &targets);
+            note_unsettled(sender.source, &entries, &targets);
             None
         }
         Pass::Last => sender.conclude(&entries, &targets)?,
@@ -70,7 +73,7 @@ pub fn scan_all(source: &Source, kind: Pass, progress: &Progress) -> Result<(Vec
 }
 
 /// Notes for a traced source what its last pass must look at without a record.
-fn index(source: &mut Source, entries: &[Entry], targets: &[Target]) {
+fn note_unsettled(source: &mut Source, entries: &[Entry], targets: &[Target]) {
     let Source { table, traced: Some(traced), .. } = source else { return };
     let mut unsettled = HashSet::new();
     for (entry, target) in entries.iter().zip(targets) {
@@ -82,9 +85,13 @@ fn index(source: &mut Source, entries: &[Entry], targets: &[Target]) {
         if copy.is_none_or(|copy| copy.origin != Some(entry.stamp.identity)) {
             unsettled.insert(table.share(path::split(&entry.path).0));
             traced.mark_changed(entry.stamp.identity.number);
+            // A new inode may get that number, and its records are dropped.
+            if let Some(origin) = copy.and_then(|copy| copy.origin) {
+                traced.mark_changed(origin.number);
+            }
         }
     }
-    traced.index(entries, unsettled);
+    traced.unsettled = unsettled;
 }
 
 impl Sender<'_, '_> {

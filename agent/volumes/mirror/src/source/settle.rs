@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::fs::{self, SeekFrom};
+use rustix::fs::{self, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -16,7 +16,7 @@ use crate::{Error, Pass};
 const MIN_AGE: Duration = Duration::from_secs(2);
 /// Twice the time after which the kernel writes dirty pages by default (`vm.dirty_expire_centisecs`).
 const MAY_BE_DIRTY: Duration = Duration::from_secs(60);
-/// From this number of dirty files, one flush of the file system is likely to be faster than waiting for each.
+/// From this number of dirty files, starting to write all of them is likely to be faster than waiting for each.
 const MANY_FILES: usize = 2000;
 
 #[derive(Clone, Copy)]
@@ -58,18 +58,25 @@ impl Rules {
             Err(errno) => return Err(errno.into()),
         }
         // A store into a mapped page that is dirty already sets no time. Writing it back makes the next store fault.
-        sys::write_back(handle.file().as_fd())?;
+        sys::write_back_keeping_errors(handle.file().as_fd())?;
         Ok(true)
     }
 
-    /// Writes back many new files at once, so that `settle` finds them clean. This only saves time.
+    /// Starts to write back many new files at once, so that `settle` finds them clean. This only saves time.
+    ///
+    /// syncfs(2) is not used, because it would hide a write error from a program that calls it later.
     pub fn prepare<'a>(&self, root: &Root, unsettled: impl Iterator<Item = &'a Entry>) {
         let now = Now::read();
-        let mut dirty =
-            unsettled.filter(|entry| entry.shape == Shape::File && !now.is_later(&entry.stamp, MAY_BE_DIRTY));
-        if self.sees_mapped_stores && dirty.nth(MANY_FILES).is_some() {
-            // An error may concern any file of the file system. `settle` reports those of this tree.
-            _ = fs::syncfs(root);
+        let is_due = |stamp: &Stamp| now.is_later(stamp, self.min_age) && !now.is_later(stamp, MAY_BE_DIRTY);
+        let dirty: Vec<_> = unsettled.filter(|entry| entry.shape == Shape::File && is_due(&entry.stamp)).collect();
+        if !self.sees_mapped_stores || dirty.len() <= MANY_FILES {
+            return;
+        }
+        for entry in dirty {
+            if let Ok((handle, _)) = root.open_inode(&entry.path, OFlags::RDONLY) {
+                // `settle` reports an error.
+                _ = sys::start_write_back(handle.file().as_fd());
+            }
         }
     }
 }

@@ -4,35 +4,36 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::time::{Duration, Instant};
 
-use rustix::fs::StatxAttributes;
+use rustix::fs::{IFlags, StatxAttributes, ioctl_getflags};
 
+use super::suspects::Suspects;
 use crate::Pass;
 use crate::disk::{Entry, Handle, Status, sys, whole_blocks};
 use crate::path::SharedPath;
 use crate::table::{Identity, Inode, InodeId};
-use crate::trace::{Subscription, WHOLE};
+use crate::trace::{Change, Lost, Subscription, WHOLE};
 
 /// Smaller files are read whole, which costs less than writing them back.
 const LARGE: u64 = 256 << 10;
-/// A file that was read only in parts for this long is compared whole again, in case a change was never reported.
-const TRUSTED_FOR: Duration = Duration::from_hours(1);
 
 pub struct Traced {
     pub(crate) subscription: Subscription,
-    /// Large files that were written back and then read whole. Every later change of them has a record.
+    /// Large files that were written back and then read whole. Every later change of them should have a record.
     files: HashMap<u64, File>,
     /// The inodes that have changed since the writers were last stopped, with the ranges of operations that have begun.
     changed: HashMap<u64, Vec<Range<u64>>>,
+    /// The inodes whose content has had a record since they were read. Not every change of content sets the ctime.
+    stale: HashSet<u64>,
     /// Whether no record was lost since the latest live pass began.
     pub is_complete: bool,
     /// A record was lost since the writers were last stopped. It may have been that of an operation still in progress.
     has_lost: bool,
-    /// The names of that pass, by the number of their inode.
+    /// The names of that pass, by the number of their inode. Records of other inodes are dropped.
     paths: Vec<(u64, SharedPath)>,
     /// Those that can change without a record, because they may have dirty pages.
     pub unsettled: HashSet<SharedPath>,
+    pub suspects: Suspects,
 }
 
 struct File {
@@ -41,52 +42,76 @@ struct File {
     copy: InodeId,
     /// What has changed since it was last written back.
     unread: Vec<Range<u64>>,
-    /// Since when it has been read only in parts.
-    trusted_since: Option<Instant>,
+    /// When it was last read.
+    seen: Seen,
     /// Records that were still to come may have been missing when it was read.
     was_just_read: bool,
 }
 
+/// The times are in nanoseconds.
+#[derive(Clone, Copy)]
+struct Seen {
+    size: u64,
+    changed: i64,
+    modified: i64,
+}
+
 impl Traced {
     pub fn new(subscription: Subscription) -> Self {
-        let (files, changed, paths, unsettled) = Default::default();
-        Self { subscription, files, changed, is_complete: false, has_lost: false, paths, unsettled }
+        Self {
+            subscription,
+            files: HashMap::new(),
+            changed: HashMap::new(),
+            stale: HashSet::new(),
+            is_complete: false,
+            has_lost: false,
+            paths: Vec::new(),
+            unsettled: HashSet::new(),
+            suspects: Suspects::default(),
+        }
     }
 
     /// Takes the records up to now.
     pub fn update(&mut self) {
-        let Some(changes) = self.subscription.take() else {
-            // The ctime of the others shows whether they have changed.
-            let has_begun = |number: &u64| self.changed.get(number).is_some_and(|begun| !begun.is_empty());
-            self.files.retain(|number, file| file.was_just_read || !file.unread.is_empty() || has_begun(number));
-            self.files.values_mut().for_each(|file| file.unread = vec![WHOLE]);
-            (self.is_complete, self.has_lost) = (false, true);
-            return;
-        };
-        self.files.values_mut().for_each(|file| file.was_just_read = false);
-        for (number, mut changed) in changes {
-            self.changed.entry(number).or_default().append(&mut changed.begun);
-            self.files.entry(number).and_modify(|file| file.unread.append(&mut changed.written));
+        let taken = self.subscription.take(|number, change| {
+            // The inode may have left the tree since the scrub read it.
+            if let Some(bytes) = change.bytes() {
+                self.suspects.explain(number, bytes);
+            }
+            if paths_of(&self.paths, number).is_empty() {
+                return;
+            }
+            let begun = self.changed.entry(number).or_default();
+            match change {
+                Change::Metadata => return,
+                Change::Begun(bytes) => begun.push(bytes.clone()),
+                Change::Written(bytes) => {
+                    self.files.entry(number).and_modify(|file| file.unread.push(bytes.clone()));
+                }
+            }
+            self.stale.insert(number);
+        });
+        match taken {
+            Ok(()) => self.files.values_mut().for_each(|file| file.was_just_read = false),
+            Err(Lost) => self.doubt_everything(),
         }
     }
 
-    /// Before a live pass, which looks at every inode.
+    /// Before the scan of a live pass, which looks at every inode and so makes up for an earlier loss.
     pub fn begin_round(&mut self) {
-        self.update();
-        self.is_complete = true;
-        // One file in each round, so that the rounds stay short.
-        let is_due = |file: &&mut File| file.trusted_since.is_some_and(|since| since.elapsed() > TRUSTED_FOR);
-        if let Some(file) = self.files.values_mut().filter(is_due).min_by_key(|file| file.trusted_since) {
-            file.unread = vec![WHOLE];
+        if self.subscription.has_lost() {
+            self.update();
         }
+        self.is_complete = true;
     }
 
-    /// After that pass.
-    pub fn index(&mut self, entries: &[Entry], unsettled: HashSet<SharedPath>) {
-        let mut paths = Vec::from_iter(entries.iter().map(|entry| (entry.stamp.identity.number, entry.path.clone())));
-        paths.sort_unstable_by_key(|(number, _)| *number);
-        self.files.retain(|number, _| !paths_of(&paths, *number).is_empty());
-        (self.paths, self.unsettled) = (paths, unsettled);
+    /// After that scan. Only now can the records of new inodes be told from those of other folders.
+    pub fn index(&mut self, entries: &[Entry]) {
+        self.paths = entries.iter().map(|entry| (entry.stamp.identity.number, entry.path.clone())).collect();
+        self.paths.sort_unstable_by_key(|(number, _)| *number);
+        self.files.retain(|number, _| !paths_of(&self.paths, *number).is_empty());
+        self.stale.retain(|number| !paths_of(&self.paths, *number).is_empty());
+        self.update();
     }
 
     /// After a last pass. No operation was in progress during it.
@@ -105,7 +130,14 @@ impl Traced {
 
     /// Whether the inode must be read, whatever its ctime says.
     pub fn has_unread(&self, number: u64) -> bool {
-        self.files.get(&number).is_some_and(|file| !file.unread.is_empty() || !self.begun(number).is_empty())
+        self.stale.contains(&number) || self.files.get(&number).is_some_and(|file| self.has_range(file))
+    }
+
+    /// The ranges in which a file was known to differ from the copy's inode `id` after the last pause. `None` unless it
+    /// is read in parts.
+    pub fn unread(&self, identity: Identity, id: InodeId) -> Option<&[Range<u64>]> {
+        let file = self.files.get(&identity.number)?;
+        (file.identity == identity && file.copy == id).then_some(&file.unread)
     }
 
     /// The names that may differ from the copy, as the latest live pass saw them.
@@ -132,39 +164,89 @@ impl Traced {
         (id, copy): (InodeId, &Inode),
     ) -> io::Result<Option<Vec<Range<u64>>>> {
         let stamp = status.stamp();
-        let (number, identity) = (stamp.identity.number, stamp.identity);
-        let known = self
-            .files
-            .remove(&number)
-            .filter(|file| (file.identity, file.copy, copy.origin) == (identity, id, Some(identity)));
-        // DAX bypasses the page cache.
-        if stamp.size < LARGE || status.raw().stx_attributes.contains(StatxAttributes::DAX) {
+        let identity = stamp.identity;
+        let number = identity.number;
+        if kind == Pass::Live && self.lacks_range(kind, status) {
+            // The write may be newer than the records that were taken.
+            self.update();
+        }
+        let lacks_range = self.lacks_range(kind, status);
+        self.stale.remove(&number);
+        let mut known = self.files.remove(&number);
+        known.take_if(|file| file.identity != identity || file.copy != id || copy.origin != Some(identity));
+        if stamp.size < LARGE || !reports_writes(handle, status)? {
             return Ok(None);
         }
-        // The record of an append precedes the new size.
-        let ranges = known.as_ref().filter(|file| !file.unread.contains(&WHOLE)).map(|file| {
-            let appended = (copy.size < stamp.size).then_some(copy.size..stamp.size);
-            whole_blocks(file.unread.iter().chain(self.begun(number)).chain(&appended), stamp.size)
-        });
-        let next = match kind {
-            Pass::Live => {
-                sys::write_back(handle.file().as_fd())?;
-                if self.has_lost {
-                    self.changed.insert(number, vec![WHOLE]);
-                }
-                let since = known.and_then(|file| file.trusted_since).unwrap_or_else(Instant::now);
-                let trusted_since = ranges.is_some().then_some(since);
-                Some(File { identity, copy: id, unread: Vec::new(), trusted_since, was_just_read: true })
+        let mut ranges = None;
+        if let Some(file) = &mut known {
+            if lacks_range {
+                file.unread.push(WHOLE);
             }
-            Pass::Last => known,
-        };
-        self.files.extend(next.map(|file| (number, file)));
+            // The record of an append precedes the new size.
+            let appended = (copy.size < stamp.size).then_some(copy.size..stamp.size);
+            ranges = Some(whole_blocks(file.unread.iter().chain(self.begun(number)).chain(&appended), stamp.size));
+            if self.has_range(file) || appended.is_some() {
+                file.seen = Seen::of(status);
+            }
+        }
+        if kind == Pass::Live {
+            sys::write_back_keeping_errors(handle.file().as_fd())?;
+            if self.has_lost {
+                self.changed.insert(number, vec![WHOLE]);
+            }
+            // A write during the write-back may have hit a dirty page, and then has set the times without a record.
+            let seen = Seen::of(&handle.status()?);
+            known = Some(File { identity, copy: id, unread: Vec::new(), seen, was_just_read: true });
+        }
+        if let Some(file) = known {
+            self.files.insert(number, file);
+        }
         Ok(ranges)
+    }
+
+    /// Whether a file that is read in parts has changed, although no record has a range of it.
+    ///
+    /// A new name or mode sets only the ctime. Such a file waits for the next live pass, so that the pause stays short.
+    fn lacks_range(&self, kind: Pass, status: &Status) -> bool {
+        let Some(file) = self.files.get(&status.stamp().identity.number) else { return false };
+        let now = Seen::of(status);
+        let has_changed = match kind {
+            Pass::Live => now.changed != file.seen.changed,
+            Pass::Last => now.modified != file.seen.modified,
+        };
+        // The new end of a file that has grown is a range too.
+        has_changed && now.size <= file.seen.size && !self.has_range(file)
+    }
+
+    fn has_range(&self, file: &File) -> bool {
+        !file.unread.is_empty() || !self.begun(file.identity.number).is_empty()
+    }
+
+    /// Records are lost. The ctime shows whether a file that was at rest has changed, and all others are read whole.
+    fn doubt_everything(&mut self) {
+        self.stale.extend(self.suspects.take_inodes());
+        let has_begun = |number: &u64| self.changed.get(number).is_some_and(|begun| !begun.is_empty());
+        self.files.retain(|number, file| file.was_just_read || !file.unread.is_empty() || has_begun(number));
+        self.files.values_mut().for_each(|file| file.unread = vec![WHOLE]);
+        self.is_complete = false;
+        self.has_lost = true;
     }
 
     fn begun(&self, number: u64) -> &[Range<u64>] {
         self.changed.get(&number).map_or(&[], Vec::as_slice)
     }
+}
+
+impl Seen {
+    fn of(status: &Status) -> Self {
+        Self { size: status.stamp().size, changed: status.stamp().changed, modified: status.modified() }
+    }
+}
+
+/// DAX bypasses the page cache. Where ext4 journals the data of a file, a page may become dirty only at a checkpoint.
+fn reports_writes(handle: &Handle, status: &Status) -> io::Result<bool> {
+    let is_dax = status.raw().stx_attributes.contains(StatxAttributes::DAX);
+    Ok(!is_dax && !ioctl_getflags(handle.file())?.contains(IFlags::JOURNALING))
 }
 
 fn paths_of(paths: &[(u64, SharedPath)], number: u64) -> &[(u64, SharedPath)] {

@@ -2,9 +2,13 @@
 
 use std::collections::HashSet;
 
+use super::fingerprint::Fingerprint;
 use crate::disk::Root;
 use crate::wire::{Encode, Input, fields};
 use crate::{Error, path, stored};
+
+/// Format 1 has no fingerprints.
+const FORMAT: u32 = 2;
 
 /// A complete round of a standby.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,18 +16,27 @@ pub struct Generation {
     pub names: Vec<String>,
     /// As given to [`Standby::receive`](crate::Standby::receive).
     pub note: Vec<u8>,
+    /// One for each name, or none.
+    pub(crate) fingerprints: Vec<Fingerprint>,
 }
 
 impl Generation {
+    pub(super) fn fingerprint(&self, name: &str) -> Option<&Fingerprint> {
+        self.fingerprints.get(self.names.iter().position(|own| own == name)?)
+    }
+
     pub(super) fn read(dir: &Root, file: &[u8]) -> Result<Option<Self>, Error> {
-        stored::read(dir, file)?.map(|body| Self::decode(&body).map_err(|_| stored::damaged(dir, file))).transpose()
+        stored::read(dir, file, FORMAT)?
+            .map(|body| Self::decode(&body).map_err(|_| stored::damaged(dir, file)))
+            .transpose()
     }
 
     pub(super) fn write(&self, dir: &Root, file: &[u8]) -> Result<(), Error> {
         let mut body = Vec::new();
         fields!(&mut body, self.note, self.names.len() as u32);
         self.names.iter().for_each(|name| name.as_bytes().encode(&mut body));
-        stored::write(dir, file, &body)
+        self.fingerprints.iter().for_each(|fingerprint| fingerprint.encode(&mut body));
+        stored::write(dir, file, FORMAT, &body)
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<Self, Error> {
@@ -33,8 +46,12 @@ impl Generation {
         for _ in 0..input.read::<u32>()? {
             names.push(str::from_utf8(input.read()?).map_err(|_| MALFORMED)?.to_owned());
         }
+        let mut fingerprints = Vec::new();
+        if !input.is_empty() {
+            fingerprints = names.iter().map(|_| input.read()).collect::<Result<_, _>>()?;
+        }
         input.finish()?;
-        if find_invalid(&names).is_some() { Err(MALFORMED) } else { Ok(Self { names, note }) }
+        if find_invalid(&names).is_some() { Err(MALFORMED) } else { Ok(Self { names, note, fingerprints }) }
     }
 }
 

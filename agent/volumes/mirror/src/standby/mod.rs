@@ -5,6 +5,7 @@
 //! recover: drops a round before its commit, and applies it again after
 //! ```
 
+mod fingerprint;
 mod generation;
 pub mod journal;
 mod names;
@@ -15,13 +16,17 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use self::fingerprint::Fingerprint;
 pub use self::generation::Generation;
 use self::journal::Proceed;
 use self::stage::Stage;
 use self::store::{Store, VOLUMES, remove_tree};
 use crate::disk::Root;
+use crate::hash::Key;
+use crate::replica::Reading;
+use crate::scrub::Scrub;
 use crate::write::check_growth;
-use crate::{Error, Pass, Progress, Replica, path};
+use crate::{Error, Pass, Progress, Replica, Scrubbed, path};
 
 /// The receiving side of standby copies.
 ///
@@ -29,6 +34,8 @@ use crate::{Error, Pass, Progress, Replica, path};
 pub struct Standby {
     dir: PathBuf,
     volumes: Vec<Volume>,
+    scrub: Scrub,
+    damaged: Option<String>,
     is_interrupted: bool,
 }
 
@@ -37,13 +44,15 @@ struct Volume {
     replica: Replica,
     /// Otherwise there is nothing to protect, and the copy is written in place.
     has_generation: bool,
+    /// Of the table; `None` after a change.
+    fingerprint: Option<Fingerprint>,
 }
 
 impl Standby {
     /// Creates what is missing, recovers, and hashes the copies of `names`.
     ///
-    /// A stored generation with other names stays valid until the next one is complete. One that has lost a folder,
-    /// as by a promotion, is forgotten.
+    /// A stored generation with other names stays valid until the next one is complete. One that has lost a folder
+    /// is forgotten.
     pub fn open(dir: &Path, names: &[String], progress: &Progress) -> Result<Self, Error> {
         progress.check()?;
         if let Some(name) = generation::find_invalid(names) {
@@ -52,21 +61,70 @@ impl Standby {
         }
         Root::create_all(&dir.join(VOLUMES))?;
         let store = Store::lock(dir)?;
-        let mut complete = store.recover(&mut || progress.check())?.map_or(Vec::new(), |latest| latest.names);
-        let present = complete.iter().map(|name| exists(&Self::content(dir, name))).collect::<Result<Vec<_>, _>>()?;
-        if present.contains(&false) {
-            store.forget()?;
-            complete.clear();
+        let mut latest = store.recover(&mut || progress.check())?;
+        let mut damaged = None;
+        for name in latest.iter().flat_map(|latest| &latest.names) {
+            if !exists(&Self::content(dir, name))? {
+                damaged = Some(name.clone());
+            }
         }
-        let open = |name: &String| {
-            let replica = Replica::open(&Self::content(dir, name), progress)?;
-            Ok(Volume { name: name.clone(), replica, has_generation: complete.contains(name) })
-        };
-        Ok(Self {
-            dir: dir.into(),
-            volumes: names.iter().map(open).collect::<Result<_, Error>>()?,
-            is_interrupted: false,
-        })
+        if damaged.is_some() {
+            store.forget()?;
+            latest = None;
+        }
+        let mut volumes = Vec::new();
+        for name in names {
+            let stored = latest.as_ref().and_then(|latest| latest.fingerprint(name));
+            let key = stored.map_or_else(Key::generate, |stored| Ok(stored.key))?;
+            let mut volume = Volume {
+                name: name.clone(),
+                replica: Replica::open_with(&Self::content(dir, name), key, Reading::ContentOnDisk, progress)?,
+                has_generation: latest.as_ref().is_some_and(|latest| latest.names.contains(name)),
+                fingerprint: None,
+            };
+            if stored.is_some_and(|stored| *stored != volume.fingerprint()) {
+                damaged = Some(name.clone());
+            }
+            volumes.push(volume);
+        }
+        Ok(Self { dir: dir.into(), volumes, scrub: Scrub::default(), damaged, is_interrupted: false })
+    }
+
+    /// A volume whose copy differed from its generation when it was opened. The first round repairs it.
+    pub fn damaged(&self) -> Option<&str> {
+        self.damaged.as_deref()
+    }
+
+    /// Returns a volume whose copy lacks a name, a size or an attribute of the generation. It reads no content. Call it
+    /// after [`recover`](Self::recover).
+    pub fn find_damaged(dir: &Path, progress: &Progress) -> Result<Option<String>, Error> {
+        let Some(generation) = Self::generation(dir)? else { return Ok(None) };
+        for name in &generation.names {
+            let copy = Self::content(dir, name);
+            let is_intact = match generation.fingerprint(name) {
+                _ if !exists(&copy)? => false,
+                Some(fingerprint) => fingerprint.matches_outline(&copy, progress)?,
+                None => true,
+            };
+            if !is_intact {
+                return Ok(Some(name.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Compares the next part of the disk with what the rounds have written. Call it between rounds.
+    ///
+    /// # Errors
+    /// After [`Error::Differs`], open both sides again: the first round then repairs the copy.
+    pub fn scrub(&mut self, budget: u64, progress: &Progress) -> Result<Scrubbed, Error> {
+        if self.is_interrupted {
+            return Err(Error::Interrupted);
+        }
+        let mut replicas: Vec<_> = self.volumes.iter_mut().map(|volume| &mut volume.replica).collect();
+        let result = self.scrub.step(&mut replicas, budget, progress);
+        self.is_interrupted = matches!(result, Err(Error::Differs { .. }));
+        result
     }
 
     /// The copy of `name`. It is at a generation only after [`recover`](Self::recover) or a successful `receive`.
@@ -132,7 +190,8 @@ impl Standby {
             progress.attribute(error)
         })?;
         let names = self.volumes.iter().map(|volume| volume.name.clone()).collect();
-        let next = Generation { names, note: note.to_vec() };
+        let fingerprints = self.volumes.iter_mut().map(Volume::fingerprint).collect();
+        let next = Generation { names, note: note.to_vec(), fingerprints };
         proceed()?;
         if has_journal {
             store.commit(&next)?;
@@ -161,15 +220,25 @@ impl Standby {
             }
         }
         let (mut growth, mut has_journal) = (0, false);
-        for (volume, stage) in self.volumes.iter().zip(stages) {
+        for (volume, stage) in self.volumes.iter_mut().zip(stages) {
             match stage {
                 Some(stage) if stage.is_empty() => remove_tree(&store.stage(&volume.name))?,
-                Some(stage) => (growth, has_journal) = (growth + stage.seal(progress)?, true),
-                None => {}
+                Some(stage) => {
+                    growth += stage.seal(progress)?;
+                    has_journal = true;
+                    volume.fingerprint = None;
+                }
+                None => volume.fingerprint = None,
             }
         }
         check_growth(&Root::open(&self.dir)?, growth)?;
         Ok(has_journal)
+    }
+}
+
+impl Volume {
+    fn fingerprint(&mut self) -> Fingerprint {
+        *self.fingerprint.get_or_insert_with(|| Fingerprint::of(&mut self.replica))
     }
 }
 

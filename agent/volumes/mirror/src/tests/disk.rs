@@ -6,7 +6,7 @@ use super::*;
 
 pub struct Disk {
     pub path: PathBuf,
-    image: PathBuf,
+    pub image: PathBuf,
     options: &'static str,
     _scratch: TempDir,
 }
@@ -14,7 +14,10 @@ pub struct Disk {
 impl Disk {
     /// `kind` is `xfs`, which has reflinks, or `ext4`.
     pub fn new(kind: &str) -> Self {
-        let scratch = memory_folder();
+        Self::within(kind, memory_folder())
+    }
+
+    pub fn within(kind: &str, scratch: TempDir) -> Self {
         let (image, path) = (scratch.path().join("image"), scratch.path().join("disk"));
         fs::create_dir(&path).unwrap();
         File::create(&image).unwrap().set_len(512 << 20).unwrap();

@@ -7,12 +7,15 @@ mod local;
 mod passes;
 mod primary;
 mod random;
+mod scrub;
+mod sequences;
 mod spool;
 mod standby;
 mod sys;
 mod traced;
 mod untrusted;
 mod walk;
+mod write_errors;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -21,9 +21,9 @@ const PAGE: u64 = 4096;
 pub struct Link {
     roots: Vec<PathBuf>,
     pub primary: Primary,
-    standby: Standby,
+    pub standby: Standby,
     stream: Vec<u8>,
-    copies: TempDir,
+    pub copies: TempDir,
     _scratch: TempDir,
 }
 
@@ -50,7 +50,7 @@ pub struct LargeFiles {
 }
 
 impl Link {
-    fn open(roots: &[PathBuf]) -> Self {
+    pub fn open(roots: &[PathBuf]) -> Self {
         Self::with(roots, None)
     }
 
@@ -58,8 +58,18 @@ impl Link {
         Self::with(roots, Some(&Tracing::default()))
     }
 
-    fn with(roots: &[PathBuf], tracing: Option<&Tracing>) -> Self {
-        let (copies, progress, mut inventories) = (memory_folder(), Progress::default(), Vec::new());
+    pub fn with(roots: &[PathBuf], tracing: Option<&Tracing>) -> Self {
+        Self::connect(roots, tracing, memory_folder())
+    }
+
+    /// A new connection for the same copies.
+    pub fn reopen(self, tracing: Option<&Tracing>) -> Self {
+        Self::connect(&self.roots, tracing, self.copies)
+    }
+
+    fn connect(roots: &[PathBuf], tracing: Option<&Tracing>, copies: TempDir) -> Self {
+        let progress = Progress::default();
+        let mut inventories = Vec::new();
         let names = Vec::from_iter((0..roots.len()).map(|index| format!("v{index}")));
         let standby = Standby::open(copies.path(), &names, &progress).unwrap();
         standby.describe(&mut inventories).unwrap();
@@ -76,7 +86,35 @@ impl Link {
         self.primary.prepare(&mut self.stream, &Progress::default())
     }
 
-    /// Checks that the standby gets the moment before `after_thaw`. Returns the bytes that were read to send it.
+    /// The copy of the first root.
+    pub fn copy(&self) -> PathBuf {
+        Standby::content(self.copies.path(), "v0")
+    }
+
+    /// From the start to the end.
+    pub fn scrub_primary(&mut self) -> Result<(), Error> {
+        self.primary.scrub(u64::MAX, &Progress::default()).map(|scrubbed| assert!(scrubbed.is_complete))
+    }
+
+    pub fn scrub_standby(&mut self) -> Result<(), Error> {
+        self.standby.scrub(u64::MAX, &Progress::default()).map(|scrubbed| assert!(scrubbed.is_complete))
+    }
+
+    pub fn without_records(&self, mut work: impl FnMut()) {
+        self.primary.sources[0].traced.as_ref().unwrap().subscription.deafener()(&mut work);
+    }
+
+    /// A round whose result is not compared.
+    pub fn try_round(&mut self) -> Result<(), Error> {
+        let progress = Progress::default();
+        self.prepare()?;
+        self.primary.capture(&progress)?;
+        self.primary.send(&mut self.stream, &progress)?;
+        self.standby.receive(&mut &*std::mem::take(&mut self.stream), b"", &progress)
+    }
+
+    /// Checks that the standby gets the moment before `after_thaw`, and that no check raises a false alarm.
+    /// Returns the bytes that were read to send it.
     #[track_caller]
     pub fn finish(&mut self, after_thaw: impl FnOnce()) -> u64 {
         let progress = Progress::default();
@@ -89,6 +127,9 @@ impl Link {
         for (index, tree) in expected.iter().enumerate() {
             assert_eq!(&walk::walk(&Standby::content(self.copies.path(), &format!("v{index}"))), tree);
         }
+        self.scrub_primary().unwrap();
+        self.scrub_standby().unwrap();
+        assert_eq!(Standby::find_damaged(self.copies.path(), &progress).unwrap(), None);
         let (mut rest, mut total) = (&*stream, 0);
         while !rest.is_empty() {
             let counted = read_records(&mut rest, |record| {
@@ -258,7 +299,7 @@ fn a_round_reads_only_changed_blocks_and_the_tail_of_a_file_with_many_extents() 
 
     punch(&edit(&file), 0, 2000 * BLOCK).unwrap();
     assert_eq!(link.round(), tail);
-    let copy = Standby::content(link.copies.path(), "v0").join("file");
+    let copy = link.copy().join("file");
     assert_eq!(copy.metadata().unwrap().blocks() * 512, 48 * BLOCK);
 }
 

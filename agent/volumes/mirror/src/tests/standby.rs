@@ -317,12 +317,14 @@ fn a_generation_with_other_names_stays_until_the_next_is_complete() {
     let stream = group.send(&mut session, || {}).stream;
     session.receive(&stream[..stream.len() - 1], b"new").unwrap_err();
     group.names = before.clone();
-    assert_eq!(Standby::recover(&group.folders.to).unwrap(), Some(Generation { names: before, note: b"old".into() }));
+    let Generation { names, note, .. } = Standby::recover(&group.folders.to).unwrap().unwrap();
+    assert_eq!((names, note), (before, b"old".into()));
     assert_eq!(group.copies(), old);
 
     group.names = after.clone();
     group.round(&mut group.open(), b"new");
-    assert_eq!(Standby::recover(&group.folders.to).unwrap(), Some(Generation { names: after, note: b"new".into() }));
+    let Generation { names, note, .. } = Standby::recover(&group.folders.to).unwrap().unwrap();
+    assert_eq!((names, note), (after, b"new".into()));
     assert!(!group.folders.to.join("volumes/two").exists());
 }
 

@@ -13,10 +13,13 @@ fn on_each_file_system(test: impl Fn(&Folders)) {
     ["ext4", "xfs"].into_iter().for_each(|kind| test(&Folders::on(&Disk::new(kind))));
 }
 
-/// Makes changes until the round is prepared.
+/// Makes changes during a scrub, and until the round is prepared.
 fn prepare_beside<T>(link: &mut Link, changes: impl Iterator<Item = T>, apply: impl FnMut(T)) {
     std::thread::scope(|scope| {
-        let preparing = scope.spawn(|| link.prepare().unwrap());
+        let preparing = scope.spawn(|| {
+            link.scrub_primary().unwrap();
+            link.prepare().unwrap();
+        });
         changes.take_while(|_| !preparing.is_finished()).for_each(apply);
     });
 }

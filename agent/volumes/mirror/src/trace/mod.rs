@@ -1,34 +1,41 @@
 //! Learns from the kernel's tracepoints which inodes and which of their bytes change. `README.md` has the rules.
 //!
 //! ```text
-//! tracepoints -> a ring for each processor -> Tracer (one thread) -> a Log for each Subscription
+//! tracepoints -> a ring for each processor -> Tracer (one thread) -> a Log for each file system -> Subscriptions
 //! ```
+//!
+//! The records are only hints. `trial.rs` checks that they arrive, and the scrub checks the result.
 
+mod log;
 mod points;
 mod sys;
 mod tracer;
 mod trial;
+pub mod ways;
 
 use std::collections::HashMap;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
 use rustix::fs::{major, minor, statfs};
 
-pub use self::points::WHOLE;
-use self::points::{Change, Point, Record};
+pub use self::log::Lost;
+use self::log::{Device, Log, Reader};
+use self::points::Point;
+pub use self::points::{Change, WHOLE};
 use self::tracer::{Tracer, lock};
+pub use self::trial::Trial;
 use crate::disk::sys::XFS;
 
-/// Ranges and inodes in a log, which then takes at most about 100 MB. More count as lost.
-const MAX_ENTRIES: usize = 1 << 20;
-
-/// Shares the tracers among the copies of a process. They run only while a copy uses them.
+/// Shares tracers and logs among the copies of a process. They exist only while a copy uses them.
 #[derive(Clone, Default)]
-pub struct Tracing(Arc<Mutex<HashMap<u32, Weak<Tracer>>>>);
+pub struct Tracing {
+    tracers: Tracers,
+    /// By device.
+    file_systems: Arc<Mutex<HashMap<u64, Weak<FileSystem>>>>,
+}
 
 /// Why a copy must find its changes without the kernel's help.
 #[derive(Debug, thiserror::Error)]
@@ -39,134 +46,157 @@ pub enum Untraced {
     NoTracepoint(&'static str),
     #[error("the kernel's tracepoints cannot be read: {0}")]
     Forbidden(io::Error),
-    #[error("the trial of the kernel's tracepoints has failed: {0}")]
-    Trial(io::Error),
+    #[error("the trial of the kernel's tracepoints with {0} has failed: {1}")]
+    Trial(&'static str, io::Error),
     #[error("the kernel's tracepoints do not report {0}")]
     Unreported(&'static str),
 }
 
-/// The changes on one file system.
+/// A reader of the changes on one file system.
 pub struct Subscription {
-    tracing: Tracing,
-    kind: (u32, &'static [Point]),
-    tracer: Arc<Tracer>,
+    file_system: Arc<FileSystem>,
+    reader: Reader,
+}
+
+/// By [`Kind::magic`].
+#[derive(Clone, Default)]
+struct Tracers(Arc<Mutex<HashMap<u32, Weak<Tracer>>>>);
+
+#[derive(Clone, Copy)]
+struct Kind {
+    /// `f_type` of statfs(2).
+    magic: u32,
+    points: &'static [Point],
+}
+
+struct FileSystem {
+    kind: Kind,
+    tracers: Tracers,
+    tracer: Mutex<Arc<Tracer>>,
     log: Arc<Mutex<Log>>,
-}
-
-/// By the number of the inode. One without ranges has changed in its attributes or names.
-pub type Changes = HashMap<u64, Changed>;
-
-#[derive(Default)]
-pub struct Changed {
-    /// See [`Change`].
-    pub written: Vec<Range<u64>>,
-    pub begun: Vec<Range<u64>>,
-}
-
-struct Log {
-    /// In the kernel's encoding.
-    device: u64,
-    /// See [`Record::disk`]; `None` if it is not known.
-    disk: Option<Vec<u8>>,
-    block_size: u64,
-    /// `None` once a record is lost.
-    changes: Option<Changes>,
-    entries: usize,
+    /// Whether every way to change a file was reported, and no record has been missed since. Locked during that test.
+    is_tested: Mutex<bool>,
 }
 
 impl Tracing {
-    /// One subscription for each root. `scratch` is a folder on their file system.
-    pub(crate) fn subscribe(&self, roots: &[PathBuf], scratch: &Path) -> Result<Vec<Subscription>, Untraced> {
-        let device_of = |path: &Path| path.metadata().map(|status| status.dev()).map_err(Untraced::Trial);
-        let (device, file_system) =
-            (device_of(scratch)?, statfs(scratch).map_err(|errno| Untraced::Trial(errno.into()))?);
-        // The type of these numbers depends on the architecture and the C library.
-        let kinds = [(libc::EXT4_SUPER_MAGIC as u32, points::EXT4), (XFS, points::XFS)];
-        let kind =
-            kinds.into_iter().find(|(magic, _)| *magic == file_system.f_type as u32).ok_or(Untraced::FileSystem)?;
+    /// Returns a trial that the kernel has passed. `scratch` is a folder on the file system of `roots`.
+    pub(crate) fn start(&self, roots: &[PathBuf], scratch: &Path) -> Result<Trial, Untraced> {
+        let device_of = |path: &Path| path.metadata().map(|status| status.dev());
+        let device = device_of(scratch).map_err(Untraced::Forbidden)?;
         if roots.iter().any(|root| device_of(root).is_ok_and(|own| own != device)) {
             return Err(Untraced::FileSystem);
         }
-        let disk = disk_of(device);
-        let (tracer, device) = (self.tracer(kind)?, u64::from(major(device)) << 20 | u64::from(minor(device)));
-        let subscribe = || {
-            let log = Log {
-                device,
-                disk: disk.clone(),
-                block_size: file_system.f_bsize as u64,
-                changes: Some(Changes::new()),
-                entries: 0,
-            };
-            let log = Arc::new(Mutex::new(log));
-            tracer.add(&log);
-            Subscription { tracing: self.clone(), kind, tracer: Arc::clone(&tracer), log }
-        };
-        let dir = scratch.join("trial");
-        std::fs::create_dir(&dir).map_err(Untraced::Trial)?;
-        let tried = trial::run(&mut subscribe(), &dir);
-        std::fs::remove_dir_all(&dir).map_err(Untraced::Trial).and(tried)?;
-        Ok(roots.iter().map(|_| subscribe()).collect())
+        Trial::pass(&self.file_system(device, scratch)?, &scratch.join("trial"))
     }
 
+    fn file_system(&self, device: u64, folder: &Path) -> Result<Arc<FileSystem>, Untraced> {
+        let mut all = lock(&self.file_systems);
+        if let Some(known) = all.get(&device).and_then(Weak::upgrade) {
+            return Ok(known);
+        }
+        let status = statfs(folder).map_err(|errno| Untraced::Forbidden(errno.into()))?;
+        // The type of these numbers depends on the architecture and the C library.
+        let kind = match status.f_type as u32 {
+            magic if magic == libc::EXT4_SUPER_MAGIC as u32 => Kind { magic, points: points::EXT4 },
+            XFS => Kind { magic: XFS, points: points::XFS },
+            _ => return Err(Untraced::FileSystem),
+        };
+        let log = Arc::new(Mutex::new(Log::new(Device {
+            number: u64::from(major(device)) << 20 | u64::from(minor(device)),
+            disk: disk_of(device),
+            block_size: status.f_bsize as u64,
+        })));
+        let tracer = self.tracers.get(kind)?;
+        tracer.add(&log);
+        let file_system = Arc::new(FileSystem {
+            kind,
+            tracers: self.tracers.clone(),
+            tracer: Mutex::new(tracer),
+            log,
+            is_tested: Mutex::new(false),
+        });
+        all.insert(device, Arc::downgrade(&file_system));
+        Ok(file_system)
+    }
+}
+
+impl Tracers {
     /// A new one if processors have come or gone.
-    fn tracer(&self, (magic, points): (u32, &[Point])) -> Result<Arc<Tracer>, Untraced> {
+    fn get(&self, kind: Kind) -> Result<Arc<Tracer>, Untraced> {
         let mut all = lock(&self.0);
-        if let Some(running) = all.get(&magic).and_then(Weak::upgrade).filter(|tracer| tracer.sees_all()) {
+        if let Some(running) = all.get(&kind.magic).and_then(Weak::upgrade)
+            && running.sees_all()
+        {
             return Ok(running);
         }
-        Tracer::start(points).inspect(|tracer| _ = all.insert(magic, Arc::downgrade(tracer)))
+        let tracer = Tracer::start(kind.points)?;
+        all.insert(kind.magic, Arc::downgrade(&tracer));
+        Ok(tracer)
+    }
+}
+
+impl FileSystem {
+    /// Afterwards the log has all records up to this call, or says that some are lost.
+    fn flush(&self) {
+        let mut tracer = lock(&self.tracer);
+        tracer.flush();
+        if tracer.sees_all() {
+            return;
+        }
+        // While no other tracer starts, every flush loses the records.
+        if let Ok(next) = self.tracers.get(self.kind)
+            && !Arc::ptr_eq(&next, &tracer)
+        {
+            tracer.remove(&self.log);
+            next.add(&self.log);
+            *tracer = next;
+        }
+        lock(&self.log).lose();
     }
 }
 
 impl Subscription {
-    /// All changes since the last call. `None` if some are lost.
-    pub fn take(&mut self) -> Option<Changes> {
-        self.tracer.flush();
-        let mut log = lock(&self.log);
-        log.entries = 0;
-        let changes = log.changes.replace(Changes::new());
-        drop(log);
-        if changes.is_none()
-            && let Ok(tracer) = self.tracing.tracer(self.kind)
-            && !Arc::ptr_eq(&tracer, &self.tracer)
-        {
-            tracer.add(&self.log);
-            self.tracer = tracer;
-        }
-        changes
+    fn new(file_system: Arc<FileSystem>) -> Self {
+        let reader = lock(&file_system.log).add_reader();
+        Self { file_system, reader }
+    }
+
+    /// Calls `each` with the inode of every change since the last call.
+    pub fn take(&mut self, each: impl FnMut(u64, &Change)) -> Result<(), Lost> {
+        self.file_system.flush();
+        lock(&self.file_system.log).read(self.reader, each)
+    }
+
+    /// Whether the next [`take`](Self::take) is certain to fail.
+    pub fn has_lost(&self) -> bool {
+        self.file_system.flush();
+        lock(&self.file_system.log).has_lost(self.reader)
     }
 
     /// Returns a function that makes it lose records.
     #[cfg(test)]
     pub fn saboteur(&self) -> impl Fn() + use<> {
-        let log = Arc::clone(&self.log);
+        let log = Arc::clone(&self.file_system.log);
         move || lock(&log).lose()
+    }
+
+    /// Hides the records of `work`, without counting them as lost.
+    #[cfg(test)]
+    pub fn deafener(&self) -> impl Fn(&mut dyn FnMut()) + use<> {
+        let file_system = Arc::clone(&self.file_system);
+        move |work| {
+            file_system.flush();
+            lock(&file_system.log).is_deaf = true;
+            work();
+            file_system.flush();
+            lock(&file_system.log).is_deaf = false;
+        }
     }
 }
 
-impl Log {
-    fn add(&mut self, record: &Record<'_>) {
-        let Some(changes) = &mut self.changes else { return };
-        let is_on_other_disk = record.disk.zip(self.disk.as_deref()).is_some_and(|(disk, own)| disk != own);
-        if is_on_other_disk || record.device.is_some_and(|device| device != self.device) {
-            return;
-        }
-        let changed = changes.entry(record.inode).or_insert_with(|| {
-            self.entries += 1;
-            Changed::default()
-        });
-        match record.change(rustix::param::page_size() as u64, self.block_size) {
-            Change::Metadata => {}
-            Change::Written(range) => self.entries += append(&mut changed.written, range),
-            Change::Begun(range) => self.entries += append(&mut changed.begun, range),
-        }
-        if self.entries > MAX_ENTRIES {
-            self.lose();
-        }
-    }
-
-    fn lose(&mut self) {
-        self.changes = None;
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        lock(&self.file_system.log).remove_reader(self.reader);
     }
 }
 
@@ -175,14 +205,4 @@ fn disk_of(device: u64) -> Option<Vec<u8>> {
     let own = format!("/sys/dev/block/{}:{}", major(device), minor(device));
     let link = ["bdi", "../bdi"].into_iter().find_map(|name| std::fs::read_link(Path::new(&own).join(name)).ok())?;
     Some(link.file_name()?.as_encoded_bytes().to_vec())
-}
-
-/// Returns by how many ranges the list has grown. Sequential writes extend its last one.
-fn append(ranges: &mut Vec<Range<u64>>, new: Range<u64>) -> usize {
-    if let Some(last) = ranges.last_mut().filter(|last| (last.start..=last.end).contains(&new.start)) {
-        last.end = last.end.max(new.end);
-        return 0;
-    }
-    ranges.push(new);
-    1
 }

@@ -73,9 +73,12 @@ const fn point(path: &'static str, meaning: Meaning) -> Point {
 }
 
 const DIRTIED: Point = point("writeback/writeback_dirty_folio", Meaning::Dirtied);
-/// `IOMAP_WRITE` and `IOMAP_DIRECT`.
+/// `IOMAP_WRITE` and `IOMAP_DIRECT`. The first record of a write has its whole length, except at offset 0.
 const DIRECT: Point =
     Point { filter: Some(c"flags & 1 && flags & 16"), ..point("iomap/iomap_iter", Meaning::BeginsAt("pos", "length")) };
+/// This point always has the length, but does not distinguish writes from reads. So it is used only for offset 0.
+const DIRECT_AT_START: Point =
+    Point { filter: Some(c"pos == 0"), ..point("iomap/iomap_dio_rw_begin", Meaning::BeginsAt("pos", "count")) };
 /// `IOCB_WRITE`, which only asynchronous writes have. They may complete while their program is frozen.
 const COMPLETED: Point =
     Point { filter: Some(c"ki_flags & 262144"), ..point("iomap/iomap_dio_complete", Meaning::Completed) };
@@ -83,6 +86,7 @@ const COMPLETED: Point =
 pub const EXT4: &[Point] = &[
     DIRTIED,
     DIRECT,
+    DIRECT_AT_START,
     COMPLETED,
     point("ext4/ext4_mark_inode_dirty", Meaning::Metadata),
     // `EXT4_HT_XATTR`: extended attributes do not pass the point above.
@@ -98,6 +102,7 @@ pub const EXT4: &[Point] = &[
 pub const XFS: &[Point] = &[
     DIRTIED,
     DIRECT,
+    DIRECT_AT_START,
     COMPLETED,
     // `XFS_ILOCK_EXCL`, without which no inode changes.
     Point { filter: Some(c"lock_flags & 4"), ..point("xfs/xfs_ilock", Meaning::Metadata) },
@@ -105,7 +110,8 @@ pub const XFS: &[Point] = &[
     point("xfs/xfs_bunmap", Meaning::BeginsAtBlock("fileoff", "len")),
     point("xfs/xfs_collapse_file_space", Meaning::BeginsAnywhere),
     point("xfs/xfs_insert_file_space", Meaning::BeginsAnywhere),
-    Point { inode: "dest_ino", ..point("xfs/xfs_reflink_remap_range", Meaning::BeginsAnywhere) },
+    Point { inode: "dest_ino", ..point("xfs/xfs_reflink_remap_range", Meaning::BeginsAt("dest_offset", "len")) },
+    point("xfs/xfs_swap_extent_before", Meaning::BeginsAnywhere),
     Point { inode: "ip1_ino", is_optional: true, ..point("xfs/xfs_exchrange_prep", Meaning::BeginsAnywhere) },
     Point { inode: "ip2_ino", is_optional: true, ..point("xfs/xfs_exchrange_prep", Meaning::BeginsAnywhere) },
 ];
@@ -173,6 +179,29 @@ pub fn read(mut bytes: &[u8], layouts: &[Layout], mut each: impl FnMut(Record<'_
         }
     }
     Some(())
+}
+
+impl Change {
+    pub fn bytes(&self) -> Option<&Range<u64>> {
+        match self {
+            Self::Metadata => None,
+            Self::Written(bytes) | Self::Begun(bytes) => Some(bytes),
+        }
+    }
+
+    /// Returns whether it now includes `next`. Sequential writes extend their range.
+    pub fn absorb(&mut self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Metadata, Self::Metadata) => true,
+            (Self::Written(own), Self::Written(next)) | (Self::Begun(own), Self::Begun(next))
+                if (own.start..=own.end).contains(&next.start) =>
+            {
+                own.end = own.end.max(next.end);
+                true
+            }
+            (Self::Metadata | Self::Written(_) | Self::Begun(_), _) => false,
+        }
+    }
 }
 
 impl Record<'_> {

@@ -1,9 +1,10 @@
-//! perf_event_open(2) with its ring buffer, and the kinds of writes that need `unsafe`.
+//! perf_event_open(2) with its ring buffer, and stores into a mapped file.
 #![allow(unsafe_code, reason = "rustix has no wrapper for perf events, and mappings are shared with the kernel")]
 
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd};
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -107,11 +108,15 @@ impl Ring {
     }
 }
 
-/// Changes a byte of a file through a shared mapping. Nothing else may have the file, which is longer than `offset`.
-pub fn store(file: &File, offset: usize) -> io::Result<()> {
-    let mapping = Mapping::new(file, offset + 1)?;
-    // SAFETY: the offset is within the mapping and the file, and no reference points there.
-    unsafe { mapping.address.add(offset).write_volatile(1) };
+/// Fills those of `bytes` that the file has, through a shared mapping. Nothing may shorten the file during the call.
+pub fn store(file: &File, bytes: Range<u64>, fill: u8) -> io::Result<()> {
+    let start = bytes.start as usize;
+    let end = bytes.end.min(file.metadata()?.len()) as usize;
+    if start < end {
+        let mapping = Mapping::new(file, end)?;
+        // SAFETY: the range is within the mapping and the file, and no reference points there.
+        unsafe { mapping.address.add(start).write_bytes(fill, end - start) };
+    }
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Reads the tracepoints of one kind of file system on all processors, and hands their records to the subscribers.
+//! Reads the tracepoints of one kind of file system on all processors, and adds their records to the logs.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,9 +9,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 
+use super::Untraced;
+use super::log::Log;
 use super::points::{self, Layout, Point};
 use super::sys::{Event, Ring};
-use super::{Log, Untraced};
 
 /// Bytes of all rings, and the bounds for one. A MiB holds 14,000 records.
 const RINGS: usize = 16 << 20;
@@ -77,12 +78,16 @@ impl Tracer {
         lock(&self.reader).logs.push(Arc::downgrade(log));
     }
 
-    /// Afterwards each log has all records up to this call, or says that some are lost.
+    pub fn remove(&self, log: &Arc<Mutex<Log>>) {
+        lock(&self.reader).logs.retain(|own| own.as_ptr() != Arc::as_ptr(log));
+    }
+
+    /// Afterwards each log has all records of the processors that it [sees](Self::sees_all), or says that some are lost.
     pub fn flush(&self) {
         let mut reader = self.drain();
         let lost =
             self.events.iter().flatten().map(|event| event.counts().map(|counts| counts.lost)).sum::<io::Result<u64>>();
-        let is_complete = lost.is_ok_and(|lost| std::mem::replace(&mut reader.lost, lost) == lost) && self.sees_all();
+        let is_complete = lost.is_ok_and(|lost| std::mem::replace(&mut reader.lost, lost) == lost);
         if !is_complete {
             reader.logs.iter().filter_map(Weak::upgrade).for_each(|log| lock(&log).lose());
         }

@@ -8,4 +8,4 @@ mod value;
 pub use frame::{FrameReader, FrameWriter};
 pub use record::{OUT_OF_ORDER, Record, read_records};
 pub(crate) use value::fields;
-pub use value::{Encode, Input, hash_attributes};
+pub use value::{Decode, Encode, Input, hash_attributes};

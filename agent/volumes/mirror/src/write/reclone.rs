@@ -80,7 +80,6 @@ impl Reclone {
         progress.check()?;
         let (inode, source, mut request) = (&mut self.inode, self.source.file(), sys::Fiemap::new());
         let (path, (old_size, size)) = (inode.path().to_vec(), inode.sizes());
-        let flush = |file: &File| sys::write_back(file.as_fd()).context("flush a file for", root, &path);
         let mut list = |file: &File, range, found: &mut Vec<Extent>| {
             extents::read(file, range, &mut request, found).context("list the extents for", root, &path)
         };
@@ -93,11 +92,14 @@ impl Reclone {
         let (mut old, mut wanted) = (Vec::new(), Vec::new());
         match self.extents.take() {
             Some(known) => extents::keep(&mut &*known, 0..kept, &mut old),
-            None => flush(inode.handle().file()).and_then(|()| list(inode.handle().file(), 0..kept, &mut old))?,
+            None => {
+                sys::write_back(inode.handle().file().as_fd()).context("flush", root, &path)?;
+                list(inode.handle().file(), 0..kept, &mut old)?;
+            }
         }
         // This comes first because a clone waits for the source's direct writes, which a write-back does not.
         inode.clone_range(root, source, tail..size)?;
-        flush(source)?;
+        sys::write_back_keeping_errors(source.as_fd()).source_context("flush the source of", root, &path)?;
         list(source, 0..tail, &mut wanted)?;
 
         self.changed = extents::differences(&wanted, &old, tail);
