@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use skep_proto::model::NodeDescription;
-use skep_proto::model::standby::Lag;
+use skep_proto::model::standby::{CopyCheck, Lag};
 use skep_proto::model::transfer::{TransferReport, TransferStage, VolumeOrders};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -65,9 +65,21 @@ impl Report {
         self.set(TransferReport::failed(&self.name, self.epoch, &error.to_string()));
     }
 
-    /// It keeps the lag that was set.
-    pub fn set(&self, report: TransferReport) {
-        self.replace(Some(TransferReport { lag: self.present().and_then(|known| known.lag), ..report }));
+    /// It keeps the lag that was set, and the check unless `report` has one.
+    pub fn set(&self, mut report: TransferReport) {
+        if let Some(known) = self.present() {
+            report.lag = known.lag;
+            report.check = report.check.or(known.check);
+        }
+        self.replace(Some(report));
+    }
+
+    /// Adds to the present report. Each change is a write to the managers' log, so a slightly later time is left out.
+    pub fn set_check(&self, check: Option<CopyCheck>) {
+        let Some(known) = self.present() else { return };
+        if !Option::zip(check.as_ref(), known.check.as_ref()).is_some_and(|(new, old)| new.is_close_to(old)) {
+            self.replace(Some(TransferReport { check, ..known }));
+        }
     }
 
     /// Adds to the present report.

@@ -22,7 +22,7 @@ use skep_proto::model::node::NodeState;
 use skep_proto::model::role::Role;
 use skep_proto::model::service::{Service, ServiceMode, UpdateState};
 use skep_proto::model::stack::release::Release;
-use skep_proto::model::standby::{Lag, Standby};
+use skep_proto::model::standby::{CopyDifference, Lag, Standby};
 use skep_proto::model::transfer::{TransferReport, TransferStage};
 use skep_proto::model::{
     Availability, ClusterVolume, Meta, Network, Node, NodeId, NodeRole, Task, TaskState, Timestamp,
@@ -215,9 +215,16 @@ impl NodeOverview {
         self.report(standby)?.lag
     }
 
-    /// Whether it is up, and its standby copy is complete and being updated.
+    /// The latest difference between its standby copy and the volumes.
+    pub fn difference(&self, standby: &Standby) -> Option<&CopyDifference> {
+        self.report(standby)?.check.as_ref()?.difference.as_ref()
+    }
+
+    /// Whether it is up, and its standby copy is complete, undamaged and being updated.
     pub fn has_copy(&self, standby: &Standby) -> bool {
-        let is_well = |report: &TransferReport| report.stage == TransferStage::CaughtUp && report.error.is_empty();
+        let is_well = |report: &TransferReport| {
+            report.stage == TransferStage::CaughtUp && report.error.is_empty() && report.damage().is_none()
+        };
         self.is_ready() && self.report(standby).is_some_and(is_well)
     }
 

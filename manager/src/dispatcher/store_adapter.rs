@@ -91,6 +91,9 @@ impl ClusterStore for StoreAdapter {
                     (copy.missing, copy.contact) = (Vec::new(), None);
                 }
             }
+            if !state.supports(Feature::VerifiedCopies) {
+                changed.description.transfers.iter_mut().for_each(|report| report.check = None);
+            }
             if !state.supports(Feature::Boots) {
                 changed.description.boot = 0;
             }

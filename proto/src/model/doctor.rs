@@ -9,6 +9,8 @@ use super::finding::Finding;
 /// Names of the checks of the data path between two nodes.
 pub const TUNNEL: &str = "tunnel";
 pub const PATH_MTU: &str = "path MTU";
+pub const VOLUME_DISK: &str = "volume disk";
+pub const TRACING: &str = "tracing";
 
 /// The result of a check, in ascending order of severity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]

@@ -111,6 +111,8 @@ pub enum Feature {
     Previews,
     /// A release holds its specs, and those that it has replaced.
     WholeReleases,
+    /// Standbys report when their copies were verified, and what has differed.
+    VerifiedCopies,
 }
 
 impl Feature {
@@ -160,6 +162,7 @@ impl Feature {
             | Self::Previews
             | Self::WholeReleases
             | Self::MountOrder => 17,
+            Self::VerifiedCopies => 18,
         }
     }
 

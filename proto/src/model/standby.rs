@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::NodeId;
 use super::protection::Protection;
 use super::transfer::{TaskImage, TransferPeer};
+use super::{NodeId, Timestamp};
 
 /// How long a grant lets containers run, from the moment at which it was requested.
 pub const LEASE: Duration = Duration::from_secs(15);
@@ -98,6 +98,39 @@ pub struct Contact {
     pub epoch: u64,
     /// How long after the moment of its copy the standby has granted its last lease.
     pub granted_for: Duration,
+}
+
+/// What the scrubs of a standby and of the owner have found out. The times are by the standby's clock.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct CopyCheck {
+    /// Since then, each block of the volumes was compared with the standby's disk, or was sent to it.
+    pub verified_at: Option<Timestamp>,
+    /// The latest one, until a day after its repair.
+    pub difference: Option<CopyDifference>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopyDifference {
+    pub at: Timestamp,
+    /// For people.
+    pub what: String,
+    pub is_repaired: bool,
+}
+
+impl CopyCheck {
+    /// The difference that keeps the copy from taking over by itself.
+    pub fn damage(&self) -> Option<&CopyDifference> {
+        self.difference.as_ref().filter(|difference| !difference.is_repaired)
+    }
+
+    /// Whether it says the same as `earlier`, but for a verification that is at most ten minutes later.
+    pub fn is_close_to(&self, earlier: &Self) -> bool {
+        let is_close = match (self.verified_at, earlier.verified_at) {
+            (Some(new), Some(old)) => new.since(old) < Duration::from_mins(10),
+            (new, old) => new == old,
+        };
+        is_close && self.difference == earlier.difference
+    }
 }
 
 /// How old a standby's copy gets, as the standby measures it. Both are rounded up to a [step](Self::step), since each

@@ -10,7 +10,7 @@ use super::backup::{BackupOrder, SavedBackup, ServedFolder};
 use super::container::RegistryAuth;
 use super::pod::Pull;
 use super::recovery::RestoreOrder;
-use super::standby::{Lag, PrimaryOrder, StandbyCopy, StandbyOrder};
+use super::standby::{CopyCheck, CopyDifference, Lag, PrimaryOrder, StandbyCopy, StandbyOrder};
 use super::{ContainerSpec, NodeId, Timestamp, VolumeId};
 
 /// A move in progress. Volumes that a task uses together have the same one, and the same epoch.
@@ -142,15 +142,31 @@ pub struct TransferReport {
     pub backup: Option<SavedBackup>,
     /// Of a standby that has completed a round. Stored since cluster version 17.
     pub lag: Option<Lag>,
+    /// Of a standby. Stored since cluster version 18.
+    pub check: Option<CopyCheck>,
 }
 
 impl TransferReport {
     pub fn new(name: &str, epoch: u64, stage: TransferStage) -> Self {
-        Self { name: name.to_owned(), epoch, stage, error: String::new(), copy: None, backup: None, lag: None }
+        Self {
+            name: name.to_owned(),
+            epoch,
+            stage,
+            error: String::new(),
+            copy: None,
+            backup: None,
+            lag: None,
+            check: None,
+        }
     }
 
     pub fn failed(name: &str, epoch: u64, error: &str) -> Self {
         Self { error: crate::text::clip(error).to_owned(), ..Self::new(name, epoch, TransferStage::Failed) }
+    }
+
+    /// See [`CopyCheck::damage`].
+    pub fn damage(&self) -> Option<&CopyDifference> {
+        self.check.as_ref()?.damage()
     }
 }
 

@@ -113,3 +113,30 @@ fn without_a_lease_an_operator_decides() {
     assert!(counter.continues_on("w2", &before) > copied);
     assert_one_writer(&counter);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_damaged_copy_is_repaired_and_reported_and_takes_over_only_with_consent() {
+    let counter = Counter::start(1);
+    let lab = &counter.lab;
+    // A small volume is scrubbed every ten seconds.
+    std::fs::write(counter.files("w1").join("big"), "small").unwrap();
+    protect(&counter, "manual");
+    let copy = lab.daemon_root("w2").join("volumes/.standbys/data/volumes/files/_data/big");
+    std::fs::write(&copy, "other").unwrap();
+    eventually("the copy is repaired", || {
+        let findings = String::from_utf8(lab.skep_command("m1", "doctor").output()?.stdout)?;
+        ensure!(findings.contains("on node w2 was damaged"), "{findings}");
+        Ok(())
+    });
+    assert_eq!(std::fs::read_to_string(&copy).unwrap(), "small");
+
+    lab.detect_failures();
+    lab.lab(&["power-off", "w1"]).unwrap();
+    std::fs::remove_file(&copy).unwrap();
+    let before = counter.log();
+    counter.wait_for_list("data w1 unavailable\nfiles w1 unavailable");
+    counter.refused("volume failover data --node-is-off", "its copy is damaged");
+    lab.skep("m1", "volume failover data --node-is-off --accept-loss").unwrap();
+    counter.continues_on("w2", &before);
+}

@@ -11,6 +11,7 @@ use self::disk_users::Kind;
 use crate::NodeEngine;
 
 mod budget;
+mod copies;
 mod disk;
 mod disk_users;
 mod kernel;
@@ -48,6 +49,7 @@ impl NodeEngine {
         let losses = self.losses();
         found.checks.extend(records::judge_losses(&losses));
         found.culprits.extend(losses.iter().map(|loss| loss.path().display().to_string()));
+        found.checks.extend(copies::check(&self.runner.volumes));
         found
     }
 

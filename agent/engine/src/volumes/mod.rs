@@ -20,6 +20,7 @@
 mod copies;
 mod failed;
 mod lease;
+mod missed_write;
 mod mount;
 mod moves;
 mod options;
@@ -52,7 +53,9 @@ use skep_archive::remove::remove_tree;
 pub use skep_proto::model::container::ANONYMOUS_VOLUME as ANONYMOUS;
 
 pub use self::copies::Shelf;
+pub use self::failed::DiskError;
 pub use self::lease::Leases;
+pub use self::missed_write::MissedWrite;
 pub use self::mount::mount_of;
 pub use self::pauses::LongPause;
 pub use self::snapshots::Draft;
@@ -158,6 +161,8 @@ struct Inner {
     pauses: Mutex<BTreeMap<String, LongPause>>,
     /// A name for each [`failed::FailedDisk`].
     failed: Mutex<Vec<String>>,
+    /// The latest one for each group of volumes, by its first name.
+    disk_errors: Mutex<BTreeMap<String, DiskError>>,
 }
 
 /// The content of `volume.json` and `plugin.json`.
@@ -198,6 +203,7 @@ impl Volumes {
                 progress,
                 standbys,
                 failed,
+                disk_errors: Mutex::default(),
                 pauses,
             })))
         })

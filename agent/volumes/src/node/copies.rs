@@ -12,19 +12,20 @@ use skep_mirror::Tracing;
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupOrder, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
+use skep_proto::model::standby::{CopyCheck, StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
 use skep_rpc::peers::transfers_client::TransfersClient;
 use skep_runner::{KeyLocks, Runner};
 use skep_wire::peers::GrantRequest;
 
-use super::contact;
 use super::folders::Folders;
-use super::follow::{self, NodeFollower};
 use super::hooks::run_pending;
+use super::pace::Scrubs;
+use super::receiver::NodeFollower;
 use super::repository::Workers;
 use super::rounds::Rounds;
 use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, lock, permanent};
+use super::{contact, damage, follow};
 use crate::TransferError;
 use crate::protection::store::{CopyStore, Follower};
 use crate::protection::{Barrier, StandbyGrants};
@@ -51,6 +52,7 @@ pub struct NodeCopies {
     offers: Arc<Mutex<BTreeMap<u64, Weak<Rounds>>>>,
     grants: Arc<StandbyGrants>,
     tracing: Tracing,
+    scrubs: Scrubs,
     /// The folder with the commands that are due after backups.
     pub(super) pending_hooks: PathBuf,
     /// Set once those of an earlier daemon have run.
@@ -73,6 +75,7 @@ impl NodeCopies {
             offers,
             grants,
             tracing,
+            scrubs: Scrubs::default(),
             pending_hooks,
             recovered,
         }
@@ -170,6 +173,7 @@ impl CopyStore for NodeCopies {
             standby,
             max_pause,
             tracing: self.tracing.clone(),
+            scrubs: self.scrubs.clone(),
             calls: Calls::default(),
         });
         let mut offers = lock(&self.offers);
@@ -219,15 +223,28 @@ impl CopyStore for NodeCopies {
         owner: TransferPeer,
     ) -> Result<Box<dyn Follower>, TransferError> {
         // So that its age is shown while the owner is down.
-        self.standby_copy(names).await?;
+        let group = names.to_vec();
+        self.on_standby(&names[0], move |volumes| follow::recover(volumes, &group)).await?;
         let owner = self.volumes.peers.channel(owner).map_err(|error| TransferError::Connection(error.to_string()))?;
         let (lock, volumes) = (self.standbys.lock(names[0].clone()).await, self.volumes.runner.volumes.clone());
-        Ok(Box::new(NodeFollower::open(volumes, names.to_vec(), epoch, owner, lock).await?))
+        Ok(Box::new(NodeFollower::open(volumes, names.to_vec(), epoch, owner, self.scrubs.clone(), lock).await?))
     }
 
     async fn standby_copy(&self, names: &[String]) -> Result<Option<StandbyCopy>, TransferError> {
         let group = names.to_vec();
-        self.on_standby(&names[0], move |volumes| follow::recover(volumes, &group)).await
+        self.on_standby(&names[0], move |volumes| {
+            let copy = follow::recover(volumes, &group)?;
+            if copy.is_some() {
+                damage::inspect(volumes, &volumes.copy_dir(Shelf::Standbys, &group[0]).map_err(permanent)?)?;
+            }
+            Ok(copy)
+        })
+        .await
+    }
+
+    async fn copy_check(&self, names: &[String]) -> Result<Option<CopyCheck>, TransferError> {
+        let dir = self.volumes.runner.volumes.copy_dir(Shelf::Standbys, &names[0]).map_err(permanent)?;
+        blocking(move || damage::check(&dir)).await
     }
 
     async fn promote(&self, names: &[String], epoch: u64) -> Result<(), TransferError> {

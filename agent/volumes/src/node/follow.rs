@@ -1,125 +1,38 @@
-//! The standby copies of this node: fetches their rounds, and turns them into volumes.
+//! The standby copies of this node: finds their latest round, and turns them into volumes.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::Path;
-use std::sync::Arc;
 
-use async_trait::async_trait;
-use futures_util::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use skep_containers::capture::Cancel;
 use skep_engine::volumes::{Shelf, Volumes};
 use skep_identity::clock::now;
-use skep_mirror::{Generation, Progress, Standby};
+use skep_mirror::{Generation, Standby};
 use skep_proto::model::standby::StandbyCopy;
 use skep_proto::model::{Labels, Timestamp};
-use skep_rpc::peers::transfers_client::TransfersClient;
-use skep_wire::peers::PullRequest;
-use tokio::sync::{OwnedRwLockWriteGuard, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::{CancellationToken, DropGuard};
-use tonic::transport::Channel;
 
 use super::contact;
-use super::download::{broken, failure, of_status};
-use super::pipe::{Pipe, QUEUE};
-use super::store::{blocking, permanent};
+use super::store::permanent;
 use crate::TransferError;
-use crate::protection::store::Follower;
 
 const PROMOTED: &str = "promoted-";
 
 /// What is stored with each generation.
 #[derive(Serialize, Deserialize)]
-struct Note {
-    format: u32,
-    epoch: u64,
+pub struct Note {
+    pub format: u32,
+    pub epoch: u64,
     /// When its round was requested, by this node's clock.
-    at: Timestamp,
-    labels: BTreeMap<String, Labels>,
-}
-
-pub struct NodeFollower {
-    /// On a thread during a round.
-    receiver: Option<Receiver>,
-    _cancel: (Cancel, DropGuard),
-}
-
-struct Receiver {
-    standby: Standby,
-    pipe: Pipe<PullRequest>,
-    progress: Arc<Progress>,
-    volumes: Volumes,
-    note: Note,
-    /// Held as long as a thread may write to the copies.
-    _lock: OwnedRwLockWriteGuard<()>,
+    pub at: Timestamp,
+    pub labels: BTreeMap<String, Labels>,
+    /// See [`CopyCheck::verified_at`](skep_proto::model::standby::CopyCheck::verified_at).
+    pub verified_at: Option<Timestamp>,
+    /// The time of the latest [difference](super::damage) that this round or an earlier one has repaired.
+    pub repaired: Option<Timestamp>,
 }
 
 impl Note {
     fn has_any(&self, names: &[String]) -> bool {
         names.iter().any(|name| self.labels.contains_key(name))
-    }
-}
-
-impl NodeFollower {
-    /// Calls the owner first, so that large copies are not read for each call that fails.
-    pub async fn open(
-        volumes: Volumes,
-        names: Vec<String>,
-        epoch: u64,
-        owner: Channel,
-        lock: OwnedRwLockWriteGuard<()>,
-    ) -> Result<Self, TransferError> {
-        let (requests, stream) = mpsc::channel(QUEUE);
-        requests
-            .try_send(PullRequest { volume: names[0].clone(), epoch, ..PullRequest::default() })
-            .expect("the queue is empty");
-        let answers = TransfersClient::new(owner).follow(ReceiverStream::new(stream)).await;
-        let mut answers = answers.map_err(|status| of_status(&status))?.into_inner();
-        let offered = answers.message().await.map_err(|status| of_status(&status))?.unwrap_or_default().volumes;
-        if !offered.keys().eq(&names) {
-            return Err(TransferError::Connection("the source's volumes differ from those of this standby".into()));
-        }
-        let labels = offered.into_iter().map(|(name, volume)| (name, volume.labels)).collect();
-        let note = Note { format: 1, epoch, at: now(), labels };
-        let (cancel, call) = (Cancel::default(), CancellationToken::new());
-        let wrap = |data| PullRequest { data, ..PullRequest::default() };
-        let mut pipe = Pipe::new(answers.map_ok(|answer| answer.data).boxed(), requests, wrap, call.clone());
-        let progress = Arc::clone(&cancel.0);
-        let mut this = Self { receiver: None, _cancel: (cancel, call.drop_guard()) };
-        let opened = blocking(move || {
-            let dir = volumes.use_copy(Shelf::Standbys, &names[0]).map_err(permanent)?;
-            contact::record_offer(&dir, epoch);
-            let standby = Standby::open(&dir, &names, &progress).map_err(permanent)?;
-            standby.describe(&mut pipe).map_err(|error| failure(&pipe, &error))?;
-            Ok(Receiver { standby, pipe, progress, volumes, note, _lock: lock })
-        });
-        this.receiver = Some(opened.await?);
-        Ok(this)
-    }
-}
-
-#[async_trait]
-impl Follower for NodeFollower {
-    async fn round(&mut self) -> Result<(), TransferError> {
-        let mut receiver = self
-            .receiver
-            .take()
-            .ok_or_else(|| TransferError::Connection("the connection was closed after a failed round".into()))?;
-        self.receiver = Some(blocking(move || receiver.round().map(|()| receiver)).await?);
-        Ok(())
-    }
-}
-
-impl Receiver {
-    fn round(&mut self) -> Result<(), TransferError> {
-        self.note.at = now();
-        let note = serde_json::to_vec(&self.note).map_err(permanent)?;
-        self.pipe.write_all(&[0]).map_err(|error| broken(&self.pipe, &error))?;
-        self.standby.receive(&mut self.pipe, &note, &self.progress).map_err(|error| failure(&self.pipe, &error))?;
-        self.note.labels.keys().for_each(|name| self.volumes.show_standby(name, Some(self.note.at)));
-        Ok(())
     }
 }
 
@@ -187,7 +100,7 @@ pub fn promoted_name(epoch: u64) -> String {
     format!("{PROMOTED}{epoch}")
 }
 
-fn note_of(
+pub fn note_of(
     dir: &Path,
     read: fn(&Path) -> Result<Option<Generation>, skep_mirror::Error>,
 ) -> Result<Option<Note>, TransferError> {

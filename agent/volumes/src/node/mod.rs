@@ -3,15 +3,18 @@
 mod backup;
 mod contact;
 pub mod copies;
+mod damage;
 mod download;
 mod folders;
 mod follow;
 mod hooks;
 pub mod lease;
 mod mirrors;
+mod pace;
 mod paths;
 mod pending_hooks;
 mod pipe;
+mod receiver;
 pub mod repository;
 mod rounds;
 pub mod server;

@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -41,6 +42,47 @@ impl<M> Pipe<M> {
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> io::Result<T> {
         wait(&self.runtime, &self.cancel, future)
     }
+
+    /// Blocks until a read would not.
+    pub fn await_input(&mut self) -> io::Result<()> {
+        while self.unread.is_empty() {
+            let next = wait(&self.runtime, &self.cancel, self.incoming.next())?;
+            if !self.accept(next)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the other side sends something, or ends the call, before the deadline.
+    pub fn has_input_before(&mut self, deadline: Instant) -> io::Result<bool> {
+        if self.unread.is_empty() {
+            let next = async { timeout_at(deadline, self.incoming.next()).await };
+            let Ok(next) = wait(&self.runtime, &self.cancel, next)? else { return Ok(false) };
+            self.accept(next)?;
+        }
+        Ok(true)
+    }
+
+    /// Sends a message beside the stream of bytes.
+    pub fn send(&mut self, message: M) -> io::Result<()> {
+        if self.wait(self.outgoing.send(message))?.is_ok() {
+            return Ok(());
+        }
+        // The other side may have said why.
+        self.await_input()?;
+        Err(io::ErrorKind::BrokenPipe.into())
+    }
+
+    /// Returns `false` at the end of the call.
+    fn accept(&mut self, next: Option<Result<Bytes, Status>>) -> io::Result<bool> {
+        match next {
+            Some(Ok(data)) => self.unread = data,
+            Some(Err(status)) => return Err(io::Error::other(self.status.insert(status).message().to_owned())),
+            None => return Ok(false),
+        }
+        Ok(true)
+    }
 }
 
 fn wait<T>(runtime: &Handle, cancel: &CancellationToken, future: impl Future<Output = T>) -> io::Result<T> {
@@ -49,13 +91,7 @@ fn wait<T>(runtime: &Handle, cancel: &CancellationToken, future: impl Future<Out
 
 impl<M> io::Read for Pipe<M> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.unread.is_empty() {
-            match wait(&self.runtime, &self.cancel, self.incoming.next())? {
-                Some(Ok(data)) => self.unread = data,
-                Some(Err(status)) => return Err(io::Error::other(self.status.insert(status).message().to_owned())),
-                None => return Ok(0),
-            }
-        }
+        self.await_input()?;
         let data = self.unread.split_to(buffer.len().min(self.unread.len()));
         buffer[..data.len()].copy_from_slice(&data);
         Ok(data.len())
@@ -65,12 +101,8 @@ impl<M> io::Read for Pipe<M> {
 impl<M> io::Write for Pipe<M> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let data = &data[..data.len().min(MESSAGE)];
-        if self.wait(self.outgoing.send((self.wrap)(Bytes::copy_from_slice(data))))?.is_ok() {
-            return Ok(data.len());
-        }
-        // The other side may have said why.
-        io::Read::read(self, &mut [0])?;
-        Err(io::ErrorKind::BrokenPipe.into())
+        self.send((self.wrap)(Bytes::copy_from_slice(data)))?;
+        Ok(data.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

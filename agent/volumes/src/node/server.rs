@@ -113,7 +113,7 @@ pub(super) fn broken(error: std::io::Error) -> Status {
 }
 
 pub(super) fn failed(error: skep_mirror::Error) -> Status {
-    if error.is_connection() || matches!(error, skep_mirror::Error::Cancelled) {
+    if error.is_connection() || matches!(error, skep_mirror::Error::Cancelled | skep_mirror::Error::TracingEnded(_)) {
         return Status::unavailable(chain(&error));
     }
     refused(&error)

@@ -234,10 +234,14 @@ impl Protector {
                     let requested = Instant::now();
                     let last_round = self.next_order(order, |_| true).await.last_round;
                     follower.round().await?;
+                    if last_round.is_some() {
+                        follower.inspect().await?;
+                    }
                     (succeeded, failures) = (Instant::now(), [0; 2]);
                     report.stage(TransferStage::CaughtUp);
                     copied.send_replace(Some(requested));
                     succeed.send_replace(true);
+                    self.report_check(order, report).await;
                     let changed = self.next_order(order, |next| next.last_round != last_round);
                     if let Some(epoch) = last_round {
                         let sent = Report::new(&self.describe, &order.volumes[0], epoch);
@@ -246,6 +250,8 @@ impl Protector {
                     } else {
                         tokio::select! {
                             biased;
+                            // It begins a step even if the next round is due, so that a busy copy is scrubbed too.
+                            Err(error) = follower.scrub() => return Err(error),
                             _ = timeout_at(requested + order.interval, changed) => {}
                             () = hurry.notified() => {}
                         }
@@ -266,7 +272,15 @@ impl Protector {
             {
                 report.fail(&error);
             }
+            self.report_check(order, report).await;
             _ = timeout(pause, self.disk_gets_room()).await;
+        }
+    }
+
+    async fn report_check(&self, order: &StandbyOrder, report: &Report) {
+        // Whatever keeps it from being read also fails the rounds, which report that.
+        if let Ok(check) = self.store.copy_check(&order.volumes).await {
+            report.set_check(check);
         }
     }
 
@@ -289,11 +303,13 @@ impl Protector {
                 }
                 sleep_until(last_grant + LEASE_WAIT).await;
             }
-            match copy {
-                Ok(copy) => {
-                    report.set(TransferReport { copy, ..TransferReport::new(name, epoch, TransferStage::Fenced) })
-                }
-                Err(error) => report.fail(&error),
+            match (copy, self.store.copy_check(&order.volumes).await) {
+                (Ok(copy), Ok(check)) => report.set(TransferReport {
+                    copy,
+                    check,
+                    ..TransferReport::new(name, epoch, TransferStage::Fenced)
+                }),
+                (Err(error), _) | (_, Err(error)) => report.fail(&error),
             }
             self.next_order(order, |next| next.is_promoted && next.fence == Some(epoch)).await;
         }

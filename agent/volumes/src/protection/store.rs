@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use skep_proto::model::backup::{BackupOrder, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::standby::{StandbyCopy, StandbyPeer};
+use skep_proto::model::standby::{CopyCheck, StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, VolumeOrders};
 
 use super::{Barrier, StandbyGrants};
@@ -49,8 +49,10 @@ pub trait CopyStore: Send + Sync + 'static {
         epoch: u64,
         owner: TransferPeer,
     ) -> Result<Box<dyn Follower>, TransferError>;
-    /// The latest complete round, if it has any of these volumes.
+    /// The latest complete round, if it has any of these volumes. It first looks for damage that shows quickly.
     async fn standby_copy(&self, volumes: &[String]) -> Result<Option<StandbyCopy>, TransferError>;
+    /// What scrubs have found out about that round. It does not wait for other operations.
+    async fn copy_check(&self, volumes: &[String]) -> Result<Option<CopyCheck>, TransferError>;
     /// Turns the standby copies into volumes that are sealed at `epoch`. One that has no copy starts empty.
     async fn promote(&self, volumes: &[String], epoch: u64) -> Result<(), TransferError>;
 
@@ -67,10 +69,15 @@ pub trait CopyStore: Send + Sync + 'static {
     async fn collect_copies(&self, orders: &VolumeOrders) -> Result<Option<Duration>, TransferError>;
 }
 
+/// After any failure, a new connection repairs what differs.
 #[async_trait]
 pub trait Follower: Send {
     /// Brings the copies to the present. After a failure they are as before.
     async fn round(&mut self) -> Result<(), TransferError>;
+    /// Compares the copies with the disk at a bounded rate, until the future is dropped or they differ.
+    async fn scrub(&mut self) -> Result<!, TransferError>;
+    /// Fails if the copies have damage that shows quickly, such as a missing file.
+    async fn inspect(&mut self) -> Result<(), TransferError>;
 }
 
 #[async_trait]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::model::doctor::{Outcome, PATH_MTU, TUNNEL};
+use skep_proto::model::doctor::{Outcome, PATH_MTU, TRACING, TUNNEL, VOLUME_DISK};
 use skep_proto::model::finding::{Advice, Code, Finding, Object, Subject};
 use skep_proto::model::node::NodeProblem;
 
@@ -66,6 +66,8 @@ pub fn code_of_check(name: &str) -> Code {
         TUNNEL => Code::NodeTunnelClosed,
         PATH_MTU => Code::NodeMtuLowered,
         "disk" => Code::NodeDiskSlow,
+        VOLUME_DISK => Code::NodeDiskLostData,
+        TRACING => Code::NodeTracingEnded,
         "kernel" | "overlayfs" | "cgroups" => Code::NodeKernelUnsuitable,
         "clock" => Code::NodeClockSkewed,
         "certificate" => Code::NodeCertificateExpiring,

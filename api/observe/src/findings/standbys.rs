@@ -43,10 +43,15 @@ fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     } else {
         orphaned(overview, record)
     };
-    [failed_recovery(overview, record).or_else(|| blocked(overview, record)), standby, no_backup(record)]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        failed_recovery(overview, record).or_else(|| blocked(overview, record)),
+        standby,
+        damaged(overview, record),
+        no_backup(record),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// The trouble of a spare standby is only a warning while the required ones are current.
@@ -175,6 +180,30 @@ fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Opt
     })
 }
 
+/// The worst of the differences that its standbys report.
+fn damaged(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
+    let reported = record.standbys.iter().filter_map(|standby| {
+        let node = overview.node_of(standby.node)?;
+        Some((node.name(), node.difference(standby)?))
+    });
+    let (node, difference) = reported.max_by_key(|(_, difference)| (!difference.is_repaired, difference.at))?;
+    let (outcome, state, cause) = match difference.is_repaired {
+        true => (Outcome::Warning, "was damaged", "A round has repaired it. This finding ends a day after the damage."),
+        false => (Outcome::Failed, "is damaged", "It does not take over by itself until a round has repaired it."),
+    };
+    Some(Finding {
+        outcome,
+        problem: format!("The copy of the volume {} on node {node} {state}: {}", record.name(), difference.what),
+        cause: cause.into(),
+        advice: vec![Advice::text(&format!(
+            "Look for disk errors in the kernel's log of {node} and {}, and keep other programs out of volumes/.standbys",
+            record.owner_name
+        ))],
+        since: difference.at,
+        ..about_volume(Code::CopyDamaged, record.name(), "damage")
+    })
+}
+
 /// A warning, since the node has a finding of its own.
 fn down(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
     let node = overview.node_of(standby.node).filter(|node| node.is_lost() || node.is_silent())?;
@@ -266,6 +295,7 @@ mod tests {
     use skep_proto::model::NodeState;
     use skep_proto::model::finding::Object;
     use skep_proto::model::recovery::{Origin, Recovery};
+    use skep_proto::model::standby::{CopyCheck, CopyDifference};
     use skep_proto::model::transfer::{TransferReport, TransferStage};
     use skep_proto::model::volume::Inherited;
 
@@ -282,6 +312,24 @@ mod tests {
 
     fn problems(world: &Sample, record: &ClusterVolume) -> Vec<String> {
         find(&world.overview(), record).iter().map(|found| format!("{:?}: {}", found.outcome, found.problem)).collect()
+    }
+
+    #[test]
+    fn a_damaged_copy_is_a_failure_and_a_repaired_one_a_warning() {
+        let (mut world, record) = cluster();
+        let found = [false, true].map(|is_repaired| {
+            let difference =
+                Some(CopyDifference { at: record.meta.created_at, what: "t is missing".into(), is_repaired });
+            let check = Some(CopyCheck { verified_at: None, difference });
+            world.node("w1").description.transfers =
+                vec![TransferReport { check, ..TransferReport::new("data", 7, TransferStage::CaughtUp) }];
+            problems(&world, &record)
+        });
+        let expected = [
+            ["Failed: The copy of the volume data on node w1 is damaged: t is missing"],
+            ["Warning: The copy of the volume data on node w1 was damaged: t is missing"],
+        ];
+        assert_eq!(found, expected);
     }
 
     #[test]

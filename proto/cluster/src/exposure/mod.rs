@@ -20,7 +20,7 @@ use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::standby::{LEASE, Lag};
 use skep_proto::model::transfer::TransferStage;
-use skep_proto::model::{ClusterVolume, Node, ServiceSpec, Timestamp, sent_files};
+use skep_proto::model::{ClusterVolume, Node, NodeId, ServiceSpec, Timestamp, sent_files};
 use skep_proto::units::format_duration;
 
 use self::data::{Copies, Data, Place};
@@ -50,6 +50,9 @@ pub struct Exposed {
     /// It changes with releases: an image, or [`OBJECTS`].
     pub is_image: bool,
     pub if_node_dies: IfNodeDies,
+    /// By the host name of each standby: when its copy was last verified.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub verified: BTreeMap<String, Option<Timestamp>>,
     /// The time of its last backup that is not on its own node.
     pub backup: Option<Timestamp>,
     /// That backup is in a bucket, and so outlives the cluster.
@@ -105,6 +108,7 @@ struct Facts<'a> {
     records: BTreeMap<String, Arc<ClusterVolume>>,
     images: LocalImages,
     managers: usize,
+    ready_managers: Vec<NodeId>,
 }
 
 impl Exposure {
@@ -147,12 +151,16 @@ impl Exposure {
 
 impl<'a> Facts<'a> {
     fn of(state: &'a dyn ClusterState) -> Self {
+        let mut managers = state.nodes();
+        managers.retain(|node| node.manager.is_some());
+        let ready_managers = managers.iter().filter(|node| node.state == NodeState::Ready);
         Self {
             state,
             copies: Copies::of(state),
             records: state.volumes().into_iter().map(|record| (record.path.clone(), record)).collect(),
             images: state.local_images().unwrap_or_default(),
-            managers: state.nodes().iter().filter(|node| node.manager.is_some()).count(),
+            managers: managers.len(),
+            ready_managers: ready_managers.map(|node| node.id).collect(),
         }
     }
 
@@ -217,6 +225,7 @@ impl<'a> Facts<'a> {
                 Err(obstacle) => wants_standby.then_some(obstacle),
             },
         };
+        row.verified = record.map(|record| self.verified(record)).unwrap_or_default();
         if policy.is_some_and(|policy| policy.is_on) && !row.is_declined {
             row.obstacle = obstacle;
         }
@@ -232,6 +241,9 @@ impl<'a> Facts<'a> {
             obstacle = match node.description.transfers.iter().find(|report| report.epoch == standby.epoch) {
                 _ if node.state != NodeState::Ready => Obstacle::Failed(format!("its standby {name} is down")),
                 Some(report) if report.stage == TransferStage::Failed => Obstacle::Failed(report.error.clone()),
+                Some(report) if let Some(damage) = report.damage() => {
+                    Obstacle::Failed(format!("its copy on {name} is damaged: {}", damage.what))
+                }
                 Some(report) if record.moving.is_none() => {
                     usable.push((report.lag, name));
                     continue;
@@ -247,10 +259,25 @@ impl<'a> Facts<'a> {
         let is_current = |lag: Lag| !lag.exceeds(Lag::late(every).min(max_loss));
         let (lags, others): (Vec<_>, Vec<_>) = usable.filter(|(lag, _)| lag.is_some_and(is_current)).unzip();
         let lag = lags.last().copied().unwrap_or(newest);
-        let keeps_leader =
-            self.managers >= 3 || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
-        let is_automatic = record.is_leased && keeps_leader && !lag.is_some_and(|lag| lag.exceeds(max_loss));
+        let is_automatic =
+            record.is_leased && self.keeps_leader(record.owner) && !lag.is_some_and(|lag| lag.exceeds(max_loss));
         Ok(IfNodeDies::Standby { node, every, is_automatic, lag, others })
+    }
+
+    fn verified(&self, record: &ClusterVolume) -> BTreeMap<String, Option<Timestamp>> {
+        let mut verified = BTreeMap::new();
+        for standby in &record.standbys {
+            let Some(node) = self.state.node(standby.node) else { continue };
+            let report = node.description.transfers.iter().find(|report| report.epoch == standby.epoch);
+            let at = report.and_then(|report| report.check.as_ref()?.verified_at);
+            verified.insert(node.description.hostname.clone(), at);
+        }
+        verified
+    }
+
+    /// Whether a majority of the managers is left without this node.
+    fn keeps_leader(&self, lost: NodeId) -> bool {
+        2 * self.ready_managers.iter().filter(|manager| **manager != lost).count() > self.managers
     }
 
     fn image(&self, reference: &str, last: Option<&SavedBackup>) -> Option<Exposed> {
@@ -337,6 +364,15 @@ impl Exposed {
         }
     }
 
+    /// For people: when each standby's copy was last verified.
+    pub fn verifications(&self, now: Timestamp) -> String {
+        let describe = |(node, at): (&String, &Option<Timestamp>)| match at {
+            Some(at) => format!("{node} {} ago", rounded_up(now.since(*at))),
+            None => format!("{node} not yet"),
+        };
+        self.verified.iter().map(describe).collect::<Vec<_>>().join(", ")
+    }
+
     pub fn explanation(&self) -> Option<String> {
         let name = &self.name;
         Some(match self.obstacle.as_ref()? {
@@ -368,11 +404,17 @@ impl Exposed {
     }
 
     fn loss_since(&self, backup: Option<Timestamp>, now: Timestamp) -> String {
-        match backup.map(|at| now.since(at).as_secs().div_ceil(60).max(1)) {
+        match backup {
             None => "everything".into(),
             Some(_) if self.is_image => "releases since the backup".into(),
-            Some(minutes @ ..120) => format!("{minutes} min, since the backup"),
-            Some(minutes) => format!("{} h, since the backup", minutes.div_ceil(60)),
+            Some(at) => format!("{}, since the backup", rounded_up(now.since(at))),
         }
+    }
+}
+
+fn rounded_up(time: Duration) -> String {
+    match time.as_secs().div_ceil(60).max(1) {
+        minutes @ ..120 => format!("{minutes} min"),
+        minutes => format!("{} h", minutes.div_ceil(60)),
     }
 }

@@ -83,6 +83,12 @@ codes! {
         NodeMtuLowered(Node, Cluster): "warning",
         /// The check `disk`: flushes are [slow or hang](faults.md).
         NodeDiskSlow(Node, Cluster): "warning; failed if a flush hangs",
+        /// The check `volume disk`: a standby's round or scrub has met a
+        /// [read or write error](standbys.md#when-the-disk-fails-or-is-full) in the last day.
+        NodeDiskLostData(Node, Cluster): "failed",
+        /// The check `tracing`: a [scrub](standbys.md#copies-are-verified) has found a change that the kernel did not
+        /// report, so the node's rounds no longer rely on such reports.
+        NodeTracingEnded(Node, Cluster): "warning",
         /// The checks `kernel`, `overlayfs` and `cgroups`: the kernel lacks something that containers need.
         NodeKernelUnsuitable(Node, Cluster): "warning or failed",
         /// The check `clock`: the node's clock differs from the manager's clock.
@@ -213,6 +219,9 @@ codes! {
         /// A standby's copy is much older than the interval between its rounds. If the copy is older than
         /// `skep.failover.max-loss`, the standby does not take over by itself.
         StandbyBehind(Volume): "failed; warning within that limit",
+        /// A standby's copy [differs](standbys.md#copies-are-verified) from its volume. It does not take over by itself
+        /// until a round has repaired it.
+        CopyDamaged(Volume): "failed; warning for a day after the repair",
         /// A standby's node is down or silent. The node has a finding of its own.
         StandbyDown(Volume): "warning",
         /// A volume has a standby, but no backup. A standby does not replace a backup, because it also copies mistakes

@@ -7,7 +7,9 @@ use skep_proto::model::backup::{
 use skep_proto::model::protection::{Capture, Hooks};
 use skep_proto::model::recovery::{LastRound, Origin, Recovery, RestoreOrder};
 use skep_proto::model::repository::{Bucket, Confidential, RepositoryKey, Retention};
-use skep_proto::model::standby::{Contact, Lag, PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer};
+use skep_proto::model::standby::{
+    Contact, CopyCheck, CopyDifference, Lag, PrimaryOrder, Standby, StandbyCopy, StandbyOrder, StandbyPeer,
+};
 use skep_proto::model::transfer::VolumeOrders;
 
 use super::DecodeError;
@@ -50,6 +52,8 @@ record!(PrimaryOrder { volumes, standbys, is_leased, max_pause });
 record!(StandbyPeer { peer, epoch });
 record!(StandbyOrder { volumes, epoch, owner, interval, is_leased, images, fence, is_promoted, last_round });
 record!(Lag { bound, worst });
+record!(CopyCheck { verified_at, difference });
+record!(CopyDifference { at, what, is_repaired });
 record!(StandbyCopy { epoch, age, missing, contact });
 record!(Contact { epoch, granted_for });
 record!(Recovery {

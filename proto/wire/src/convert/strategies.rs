@@ -313,7 +313,7 @@ structs! {
     }
     Listener { protocol, port, address, program }
     VolumeLabels { name, labels }
-    TransferReport { name, epoch, stage, error, copy, backup, lag }
+    TransferReport { name, epoch, stage, error, copy, backup, lag, check }
     MoveFailure { reason, at, to, attempts, requested }
     Capture { is_live, max_pause }
     Hooks { service, container, before, dump, after, timeout }
@@ -340,6 +340,8 @@ structs! {
     StandbyCopy { epoch, age, missing, contact }
     Contact { epoch, granted_for }
     Lag { bound, worst }
+    CopyCheck { verified_at, difference }
+    CopyDifference { at, what, is_repaired }
     Recovery { group, origin, to, is_last, since, requested, accepts_loss, is_node_off, last_round, held_for, lost }
     Origin { volume, target, name }
     RestoreOrder { name, epoch, origin, repository, is_last, folder }

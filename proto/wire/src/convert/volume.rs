@@ -51,7 +51,7 @@ record!(AssignedVolume { name, epoch, role, peer, is_last, images });
 choice!(VolumeRole { Own, Send, Receive, Retire, Discard, SetAside, Seal });
 record!(TransferPeer { node, index });
 record!(TaskImage { reference, auth, pull });
-record!(TransferReport { name, epoch, stage, error, copy, backup, lag });
+record!(TransferReport { name, epoch, stage, error, copy, backup, lag, check });
 choice!(TransferStage { CaughtUp, Received, Retired, Failed, Fenced, Done });
 record!(Inherited { stack, labels, is_gathered, has_spare });
 record!(StackPath { stack, path });

@@ -12,7 +12,7 @@ use skep_network::config::PEERS_PORT;
 use skep_proto::model::NodeId;
 use skep_proto::model::backup::{BackupOrder, OrderedBackup, ServedFolder};
 use skep_proto::model::recovery::RestoreOrder;
-use skep_proto::model::standby::{Contact, StandbyCopy, StandbyPeer};
+use skep_proto::model::standby::{Contact, CopyCheck, StandbyCopy, StandbyPeer};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
 use skep_volumes::TransferError;
 use skep_volumes::protection::store::{CopyStore, Follower};
@@ -206,6 +206,11 @@ impl CopyStore for Copies {
             .map(copy))
     }
 
+    async fn copy_check(&self, _: &[String]) -> Result<Option<CopyCheck>, TransferError> {
+        // A simulated disk does not damage its copies.
+        Ok(None)
+    }
+
     async fn promote(&self, volumes: &[String], epoch: u64) -> Result<(), TransferError> {
         work(1500).await;
         for name in volumes {
@@ -276,6 +281,14 @@ impl Follower for Rounds {
         }
         work(1000).await;
         self.disk.standbys().extend(round);
+        Ok(())
+    }
+
+    async fn scrub(&mut self) -> Result<!, TransferError> {
+        std::future::pending().await
+    }
+
+    async fn inspect(&mut self) -> Result<(), TransferError> {
         Ok(())
     }
 }

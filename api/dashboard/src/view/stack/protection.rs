@@ -23,11 +23,12 @@ pub fn section(cx: &Context<'_>, stack: &str) -> Markup {
         div #protection { @if let Some(exposure) = exposure { section {
             h2 { "Protection" }
             div.wide { table.list.flow {
-                thead { tr { th { "Data" } th { "Node" } th { "Lost with its node" } th { "Lost with all nodes" } } }
+                thead { tr { th { "Data" } th { "Node" } th { "Lost with its node" } th { "Lost with all nodes" } th { "Verified" } } }
                 tbody { @for one in &exposure.data { tr {
                     th scope="row" { (one.name) } td { (one.node) }
                     td data-label="Lost with its node:" { (one.loss_with_node(now)) }
                     td data-label="Lost with all nodes:" { (one.loss_with_cluster(now)) }
+                    td data-label=[(!one.verified.is_empty()).then_some("Verified:")] { (one.verifications(now)) }
                 } } }
             } }
             (last_job(cx, exposure))

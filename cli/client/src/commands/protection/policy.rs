@@ -210,9 +210,15 @@ fn costs(exposure: &Exposure) -> Vec<String> {
 
 pub fn show(exposure: &Exposure, format: Option<&str>) -> anyhow::Result<()> {
     let now = Timestamp(jiff::Timestamp::now().as_millisecond().unsigned_abs());
-    let mut table = Table::new(&["DATA", "NODE", "LOST WITH ITS NODE", "LOST WITH ALL NODES"]);
+    let mut table = Table::new(&["DATA", "NODE", "LOST WITH ITS NODE", "LOST WITH ALL NODES", "VERIFIED"]);
     for one in &exposure.data {
-        table.row([one.name.clone(), one.node.clone(), one.loss_with_node(now), one.loss_with_cluster(now)]);
+        table.row([
+            one.name.clone(),
+            one.node.clone(),
+            one.loss_with_node(now),
+            one.loss_with_cluster(now),
+            one.verifications(now),
+        ]);
     }
     table.print_as(format.map(Format::parse).transpose()?.as_ref())?;
     if format.is_none() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::standby::{LEASE, LEASE_WAIT, Standby, StandbyCopy};
-use skep_proto::model::transfer::{MovePhase, TransferStage};
+use skep_proto::model::transfer::{MovePhase, TransferReport, TransferStage};
 use skep_proto::model::volume::{LostSpan, Reboot};
 use skep_proto::model::{ClusterVolume, NodeId, NodeState, Service, Timestamp};
 use skep_proto::text::clip;
@@ -28,6 +28,15 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 const REBOOT: Duration = Duration::from_secs(300);
 /// An owner that is lost again this soon after its return would probably keep failing.
 const FLAPPING: Duration = Duration::from_secs(120);
+
+/// A standby that may take over. The least one does.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    lacks_room: bool,
+    is_damaged: bool,
+    age: Duration,
+    node: NodeId,
+}
 
 pub(super) fn request(
     state: &State,
@@ -137,7 +146,7 @@ pub(super) fn has_better_standby(
     first.standbys.iter().filter(|other| other.node != to).any(|other| {
         let report =
             state.nodes().get(other.node).and_then(|node| node.description.transfer(first.name(), first.epoch));
-        report.is_some_and(|report| check_copy(round, records, recovery, other, report.copy.as_ref()).is_ok())
+        report.is_some_and(|report| check_copy(round, records, recovery, other, report).is_ok())
             && can_run(round, other.node, &tasks)
     })
 }
@@ -152,10 +161,11 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
     let (mut usable, mut refusals, mut awaited) = (Vec::new(), Vec::new(), false);
     for standby in &first.standbys {
         let Some(node) = state.nodes().get(standby.node) else { continue };
-        let verdict = match node.description.transfer(first.name(), first.epoch) {
+        let report = node.description.transfer(first.name(), first.epoch);
+        let verdict = match report {
             _ if is_lost(node) && recovery.requested => Err("it is down".into()),
             Some(report) if node.state == NodeState::Ready && report.stage == TransferStage::Fenced => {
-                check_copy(round, records, recovery, standby, report.copy.as_ref())
+                check_copy(round, records, recovery, standby, report)
             }
             Some(report) if report.stage == TransferStage::Failed => Err(clip(&report.error).to_owned()),
             Some(_) | None => {
@@ -166,11 +176,16 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
         match verdict {
             // A requested failover takes the newest copy even if the tasks do not fit on its node, because the operator
             // can move the volume.
-            Ok(age) => usable.push((!(recovery.requested || can_run(round, node.id, &tasks)), age, node.id)),
+            Ok(age) => usable.push(Candidate {
+                lacks_room: !(recovery.requested || can_run(round, node.id, &tasks)),
+                is_damaged: report.is_some_and(|report| report.damage().is_some()),
+                age,
+                node: node.id,
+            }),
             Err(why) => refusals.push(format!("on node {}: {why}", node.description.hostname)),
         }
     }
-    let Some((_, age, newest)) = usable.into_iter().min() else {
+    let Some(Candidate { age, node: newest, .. }) = usable.into_iter().min() else {
         let why = if refusals.is_empty() { "their nodes were removed".to_owned() } else { refusals.join("; ") };
         return (!awaited).then(|| Step::Fail(format!("no standby can take over: {why}")));
     };
@@ -222,10 +237,10 @@ fn check_copy(
     records: &[&ClusterVolume],
     recovery: &Recovery,
     standby: &Standby,
-    copy: Option<&StandbyCopy>,
+    report: &TransferReport,
 ) -> Result<Duration, String> {
     let (first, name) = (records[0], records[0].name());
-    let StandbyCopy { epoch, age, missing, contact } = copy.ok_or("its first copy is not complete")?;
+    let StandbyCopy { epoch, age, missing, contact } = report.copy.as_ref().ok_or("its first copy is not complete")?;
     let is_same_data = standby.valid_from().is_some_and(|earliest| *epoch >= earliest) && *epoch <= standby.epoch;
     let was_offered = *epoch == standby.epoch || contact.is_some_and(|contact| contact.epoch == standby.epoch);
     let is_safe =
@@ -243,6 +258,9 @@ fn check_copy(
     let owner = round.state.nodes().get(first.owner);
     let has_data = |volume: &&String| owner.is_none_or(|owner| !owner.description.is_volume_empty(volume));
     let take = format!("`skep volume failover {name} --accept-loss` fails over to that copy anyway");
+    if let Some(damage) = report.damage() {
+        return Err(format!("its copy is damaged: {}; {take}", clip(&damage.what)));
+    }
     if let Some(volume) = missing.iter().find(has_data) {
         return Err(format!("its copy is from before the volume {volume} was added, which would start empty; {take}"));
     }

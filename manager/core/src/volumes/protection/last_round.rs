@@ -70,7 +70,7 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
         // Data that has filled one disk would soon fill another one with little room.
         let node = node.filter(|node| owner.is_shutting_down() || !node.is_low_on_disk());
         node.and_then(|node| node.description.transfer(first, standby.epoch))
-            .is_some_and(|report| report.stage == TransferStage::CaughtUp)
+            .is_some_and(|report| report.stage == TransferStage::CaughtUp && report.damage().is_none())
     };
     let nodes = Vec::from_iter(record.standbys.iter().filter(is_current).map(|standby| standby.node));
     Targets::new(state, now).best(&nodes, &tasks).ok()

@@ -1,6 +1,6 @@
 //! A copy is judged by its data, and by the time in which the owner could write.
 
-use skep_proto::model::standby::{Contact, Lag};
+use skep_proto::model::standby::{Contact, CopyCheck, CopyDifference, Lag};
 
 use super::*;
 
@@ -107,6 +107,44 @@ fn a_second_standby_takes_over_right_after_a_failover_once_the_new_owner_has_ans
         world.set_state("n2", NodeState::Down);
         let verdict = offers(&mut world, "n3", copy(before, offered_under, 3 * MINUTE, Duration::ZERO));
         assert_eq!(verdict.is_ok(), has_answered, "{verdict:?}");
+    }
+}
+
+/// The standby is fenced, and has a damaged copy that is a second old.
+fn offers_damaged_copy(world: &mut World, node: &str) {
+    let order = world.orders(node).standbys.remove(0);
+    let difference = Some(CopyDifference { at: world.now, what: "table is missing".into(), is_repaired: false });
+    let report = TransferReport {
+        copy: Some(copy(order.epoch, order.epoch, Duration::from_secs(1), Duration::ZERO)),
+        check: Some(CopyCheck { verified_at: None, difference }),
+        ..TransferReport::new("data", order.fence.unwrap(), TransferStage::Fenced)
+    };
+    world.reports(node, report);
+}
+
+#[test]
+fn a_damaged_copy_takes_over_only_with_consent() {
+    let (mut world, _) = protected(AUTO);
+    world.set_state("n1", NodeState::Down);
+    offers_damaged_copy(&mut world, "n2");
+    let refusal = world.record().recovery_failure.unwrap().reason;
+    assert!(refusal.contains("its copy is damaged: table is missing; `skep volume failover data --accept-loss`"));
+    world.recover(RecoveryRequest { accept_loss: true, ..RecoveryRequest::default() }).unwrap();
+    offers_damaged_copy(&mut world, "n2");
+    assert!(world.orders("n2").standbys[0].is_promoted);
+}
+
+#[test]
+fn an_older_sound_copy_goes_before_a_damaged_one_also_with_consent() {
+    for (labels, needs_request) in [("skep.standby=2;skep.failover=auto", false), ("skep.standby=2", true)] {
+        let (mut world, _) = protected(labels);
+        world.set_state("n1", NodeState::Down);
+        if needs_request {
+            world.recover(RecoveryRequest { accept_loss: true, node_is_off: true, ..Default::default() }).unwrap();
+        }
+        offers_damaged_copy(&mut world, "n2");
+        world.is_fenced("n3", MINUTE);
+        assert_eq!(["n2", "n3"].map(|node| world.orders(node).standbys[0].is_promoted), [false, true]);
     }
 }
 
