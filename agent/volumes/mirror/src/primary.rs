@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::disk::Root;
 use crate::local::can_clone;
 use crate::scrub::Scrub;
-use crate::source::{Capture, Traced, Verifier};
+use crate::source::{Capture, Traced, Verifier, WriteErrors};
 use crate::trace::Trial;
 use crate::write::Written;
 use crate::{Error, LocalCopy, Pass, Progress, Scrubbed, Source, Spool, Tracing, Untraced};
@@ -65,11 +65,13 @@ impl Primary {
                 let dir = scratch.join(index.to_string());
                 let mut clone = LocalCopy::open(root, &dir, progress)?;
                 clone.writer.written = Some(Written::default());
+                clone.source.write_errors = WriteErrors::Note(None);
                 clones.push(clone);
                 sources.push(Source::open(&dir.join("_data"), inventories)?);
             } else {
                 let mut source = Source::open(root, inventories)?;
                 source.traced = trial.as_ref().map(|trial| Traced::new(trial.subscribe()));
+                source.write_errors = WriteErrors::Note(None);
                 sources.push(source);
             }
         }
@@ -115,6 +117,12 @@ impl Primary {
             }
         }
         Ok(())
+    }
+
+    /// An [`Error::SourceDisk`] after which `prepare` has continued.
+    pub fn take_write_error(&mut self) -> Option<Error> {
+        let originals = self.clones.iter_mut().map(|clone| &mut clone.source);
+        self.sources.iter_mut().chain(originals).find_map(|source| source.write_errors.take())
     }
 
     /// No writer may run. It does not use the network.

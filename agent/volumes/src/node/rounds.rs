@@ -100,6 +100,9 @@ impl Connection<'_> {
         self.pipe.send(Ok(PullResponse { compared_ms, ..PullResponse::default() })).map_err(broken)?;
         self.pipe.wait(self.rounds.let_containers_run(self.earliest)).map_err(broken)?;
         self.primary.prepare(self.pipe, self.progress).map_err(|error| self.fail(error))?;
+        while let Some(error) = self.primary.take_write_error() {
+            self.note_disk_error(&error);
+        }
         let pause = match while_frozen(runner, volumes, *max_pause, || self.primary.capture(self.progress)) {
             Ok(pause) => pause,
             Err(CaptureError::Copy(error)) => return Err(self.fail(error)),

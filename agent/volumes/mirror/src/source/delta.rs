@@ -39,8 +39,9 @@ pub fn send(
     let (path, kind, now) = (&*entry.path, sender.summary.kind, Now::read());
     let Some((handle, status)) = open(sender, entry)? else { return Ok(None) };
     let (source, stamp) = (&mut *sender.source, status.stamp());
-    let is_settled = source.written.is_none()
-        && source.rules.settle(kind, now, &handle, &entry.shape, &stamp).source_context("flush", &source.root, path)?;
+    let settle =
+        || source.rules.settle(kind, now, &handle, &entry.shape, &stamp).source_context("flush", &source.root, path);
+    let is_settled = source.written.is_none() && source.write_errors.attempt(settle)?;
     let attributes = handle.attributes(&status).context("read the attributes of", &source.root, path)?;
     let hash = Some(hash_attributes(&mut source.hasher, &attributes));
 
@@ -55,11 +56,9 @@ pub fn send(
     let differs = (source.table[id].attributes, source.table[id].size) != (hash, stamp.size);
     let ranges = match (&source.written, &mut source.traced) {
         (Some(written), _) => written.ranges(&source.table[id], &stamp),
-        (None, Some(traced)) => traced.select(kind, &handle, &status, (id, &source.table[id])).source_context(
-            "flush",
-            &source.root,
-            path,
-        )?,
+        (None, Some(traced)) => source.write_errors.attempt(|| {
+            traced.select(kind, &handle, &status, (id, &source.table[id])).source_context("flush", &source.root, path)
+        })?,
         (None, None) => None,
     };
     let old_blocks = std::mem::take(&mut source.table[id].blocks);

@@ -10,6 +10,7 @@ pub(crate) mod settle;
 mod suspects;
 mod traced;
 mod verify;
+mod write_errors;
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -18,6 +19,7 @@ pub use self::capture::Capture;
 pub use self::output::Output;
 pub use self::traced::Traced;
 pub use self::verify::Verifier;
+pub use self::write_errors::WriteErrors;
 use crate::disk::{Root, Stamp};
 use crate::hash::{Hasher, Key};
 use crate::table::{InodeId, Table};
@@ -35,6 +37,7 @@ pub struct Source {
     pub(crate) written: Option<Written>,
     /// If the kernel reports the changes of the folder.
     pub(crate) traced: Option<Traced>,
+    pub(crate) write_errors: WriteErrors,
     is_interrupted: bool,
 }
 
@@ -64,6 +67,7 @@ impl Source {
             root,
             written: None,
             traced: None,
+            write_errors: WriteErrors::Fail,
             is_interrupted: false,
         })
     }

@@ -30,10 +30,11 @@ fn a_round_reports_a_write_error_and_the_next_fsync_of_the_program_fails_too() {
         let rest = thin.0.join("rest");
         std::io::copy(&mut std::io::repeat(0), &mut File::create(&rest).unwrap()).unwrap_err();
         write_at(&file, 5 * BLOCK, b"new");
-        let prepared = link.prepare();
+        link.prepare().unwrap();
         fs::remove_file(rest).unwrap();
 
-        assert!(matches!(prepared, Err(Error::SourceDisk { .. })), "{kind}: {prepared:?}");
+        assert!(matches!(link.primary.take_write_error(), Some(Error::SourceDisk { .. })), "{kind}");
+        link.finish(|| ());
         assert!(edit(&file).sync_all().is_err(), "{kind}");
     }
 }
