@@ -20,7 +20,7 @@ use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::standby::{LEASE, Lag};
 use skep_proto::model::transfer::TransferStage;
-use skep_proto::model::{ClusterVolume, Node, NodeId, ServiceSpec, Timestamp, sent_files};
+use skep_proto::model::{ClusterVolume, Node, ServiceSpec, Timestamp, sent_files};
 use skep_proto::units::format_duration;
 
 use self::data::{Copies, Data, Place};
@@ -108,7 +108,6 @@ struct Facts<'a> {
     records: BTreeMap<String, Arc<ClusterVolume>>,
     images: LocalImages,
     managers: usize,
-    ready_managers: Vec<NodeId>,
 }
 
 impl Exposure {
@@ -151,16 +150,12 @@ impl Exposure {
 
 impl<'a> Facts<'a> {
     fn of(state: &'a dyn ClusterState) -> Self {
-        let mut managers = state.nodes();
-        managers.retain(|node| node.manager.is_some());
-        let ready_managers = managers.iter().filter(|node| node.state == NodeState::Ready);
         Self {
             state,
             copies: Copies::of(state),
             records: state.volumes().into_iter().map(|record| (record.path.clone(), record)).collect(),
             images: state.local_images().unwrap_or_default(),
-            managers: managers.len(),
-            ready_managers: ready_managers.map(|node| node.id).collect(),
+            managers: state.nodes().iter().filter(|node| node.manager.is_some()).count(),
         }
     }
 
@@ -259,8 +254,9 @@ impl<'a> Facts<'a> {
         let is_current = |lag: Lag| !lag.exceeds(Lag::late(every).min(max_loss));
         let (lags, others): (Vec<_>, Vec<_>) = usable.filter(|(lag, _)| lag.is_some_and(is_current)).unzip();
         let lag = lags.last().copied().unwrap_or(newest);
-        let is_automatic =
-            record.is_leased && self.keeps_leader(record.owner) && !lag.is_some_and(|lag| lag.exceeds(max_loss));
+        let keeps_leader =
+            self.managers >= 3 || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
+        let is_automatic = record.is_leased && keeps_leader && !lag.is_some_and(|lag| lag.exceeds(max_loss));
         Ok(IfNodeDies::Standby { node, every, is_automatic, lag, others })
     }
 
@@ -273,11 +269,6 @@ impl<'a> Facts<'a> {
             verified.insert(node.description.hostname.clone(), at);
         }
         verified
-    }
-
-    /// Whether a majority of the managers is left without this node.
-    fn keeps_leader(&self, lost: NodeId) -> bool {
-        2 * self.ready_managers.iter().filter(|manager| **manager != lost).count() > self.managers
     }
 
     fn image(&self, reference: &str, last: Option<&SavedBackup>) -> Option<Exposed> {
