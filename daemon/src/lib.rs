@@ -187,6 +187,17 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
     tracing::info!(node.name = %config.node_name, version = env!("CARGO_PKG_VERSION"), commit, "the daemon is ready");
     systemd::notify_ready();
     wait_for_signal().await?;
+    depart(&config, &swarm, &services).await;
+    stop.cancel();
+    swarm.stop().await;
+    while let Some(ended) = servers.join_next().await {
+        ended.context("a server of the API")?.context("serving the API")?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Announces the daemon's end. If the machine goes down too, its volumes are handed over and its containers stop.
+async fn depart(config: &Config, swarm: &NodeSwarm, services: &NodeServices) {
     if shutdown::is_machine_going_down().await {
         tracing::info!("the machine shuts down: its tasks move to other nodes, and its containers stop");
         swarm.announce(Departure::Shutdown).await;
@@ -197,12 +208,6 @@ async fn serve(config: Config, commit: &str) -> anyhow::Result<ExitCode> {
         tracing::info!("the daemon stops; containers continue");
         swarm.announce(Departure::Restart).await;
     }
-    stop.cancel();
-    swarm.stop().await;
-    while let Some(ended) = servers.join_next().await {
-        ended.context("a server of the API")?.context("serving the API")?;
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Serves the Kubernetes API once it is turned on.

@@ -1,6 +1,6 @@
 //! When the steps of a scrub are due, so that all scrubs of a node together read at a bounded rate.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use skep_mirror::Scrubbed;
@@ -17,9 +17,9 @@ const AVERAGE_RATE: u64 = 128 << 10;
 const MIN_PERIOD: Duration = Duration::from_secs(10);
 const MAX_PERIOD: Duration = Duration::from_hours(24);
 
-/// Counts the scrubs of a node that are in progress, each of which holds a clone of the inner pointer.
+/// Counts the scrubs of a node that are in progress, each of which holds a weak pointer to it.
 #[derive(Clone, Default)]
-pub struct Scrubs(Arc<Arc<()>>);
+pub struct Scrubs(Arc<()>);
 
 /// The schedule of one side of a connection.
 pub struct Pace {
@@ -37,7 +37,7 @@ struct Run {
     cost: u64,
     /// A file could not be compared.
     has_gap: bool,
-    share: Arc<()>,
+    _share: Weak<()>,
 }
 
 impl Pace {
@@ -54,9 +54,9 @@ impl Pace {
         }
         let run = self.running.get_or_insert_with(|| {
             self.due = now;
-            Run { began: now, cost: 0, has_gap: false, share: Arc::clone(&self.scrubs.0) }
+            Run { began: now, cost: 0, has_gap: false, _share: Arc::downgrade(&self.scrubs.0) }
         });
-        let rate = (RATE / (Arc::strong_count(&run.share) as u64 - 1)) as f64;
+        let rate = (RATE / Arc::weak_count(&self.scrubs.0) as u64) as f64;
         let delay = now.duration_since(self.due).min(MAX_DELAY);
         let budget = (rate * (STEP + delay).as_secs_f64()) as u64;
         let result = scrub(budget);
