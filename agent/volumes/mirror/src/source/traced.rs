@@ -105,7 +105,7 @@ impl Traced {
         self.is_complete = true;
     }
 
-    /// After that scan. Only now can the records of new inodes be told from those of other folders.
+    /// After that scan. Only now does it know which records belong to new inodes of its folder.
     pub fn index(&mut self, entries: &[Entry]) {
         self.paths = entries.iter().map(|entry| (entry.stamp.identity.number, entry.path.clone())).collect();
         self.paths.sort_unstable_by_key(|(number, _)| *number);

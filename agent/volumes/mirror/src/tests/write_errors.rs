@@ -22,7 +22,7 @@ fn a_round_reports_a_write_error_and_the_next_fsync_of_the_program_fails_too() {
         let mut link = open(slice::from_ref(&folders.from));
         link.round();
 
-        // Every block of the image but one has memory, and the tmpfs has no more.
+        // Every block of the image but one has memory, and the tmpfs is full.
         let image = edit(&disk.image);
         rustix::fs::fallocate(&image, FallocateFlags::empty(), 0, image.metadata().unwrap().len()).unwrap();
         let first_extent = Fiemap::new().read(edit(&file).as_fd(), &(0..BLOCK)).unwrap()[0];
