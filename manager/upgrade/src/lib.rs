@@ -1,0 +1,12 @@
+//! Migrates what earlier releases have stored in the state of a cluster. Nothing else knows those forms. Pure.
+
+use std::sync::Arc;
+
+use skep_backend::stacks::Step;
+use skep_backend::state::ClusterState;
+use skep_proto::model::Timestamp;
+
+/// The next transactions of the migration, in their order. Empty once the state has only today's forms.
+pub fn next(_state: &Arc<dyn ClusterState>, _now: Timestamp) -> Vec<Step> {
+    Vec::new()
+}
