@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use maud::{Markup, PreEscaped};
+use maud::Html;
 use rand::RngExt;
 
 /// Pages that are kept for readers.
@@ -18,11 +18,13 @@ fn mark() -> &'static str {
 }
 
 /// An element that is updated on its own. It must be one element, and have this id.
-pub fn piece(id: &str, element: &Markup) -> Markup {
+pub fn piece(id: &str, element: &Html) -> Html {
     // An id may have text of users, and a control character in it would end it here.
     let id: String = id.chars().filter(|c| !c.is_control()).collect();
-    let (mark, html) = (mark(), &element.0);
-    PreEscaped(format!("{mark}({id}\u{1}{html}{mark})"))
+    let mark = mark();
+    let start = Html::from_already_escaped(format!("{mark}({id}\u{1}"));
+    let end = Html::from_already_escaped(format!("{mark})"));
+    maud::html! { (start) (element) (end) }
 }
 
 /// A page at one revision of the cluster.
@@ -89,7 +91,7 @@ fn split(marked: &str) -> (String, Vec<(String, String)>) {
         } else if let Some(text) = part.strip_prefix(')') {
             let (id, piece) = open.pop().unwrap_or_default();
             if let Some((_, outer)) = open.last_mut() {
-                let id = maud::html! { template data-keep=(id) {} }.0;
+                let id = maud::html! { template data-keep=(id) {} }.into_string();
                 outer.push_str(&id);
             }
             pieces.push((id, piece));
@@ -133,15 +135,16 @@ mod tests {
 
     #[test]
     fn an_id_never_becomes_part_of_the_page() {
-        let page = Page::new(1, &piece("a\u{1}<b>", &maud::html! { p { "text" } }).0, None);
+        let page = Page::new(1, &piece("a\u{1}<b>", &maud::html! { p { "text" } }).into_string(), None);
         assert_eq!(page.html, "<p>text</p>");
         assert_eq!(page.pieces, [("a<b>".to_owned(), "<p>text</p>".to_owned())]);
     }
 
     #[test]
     fn only_pieces_that_differ_are_sent() {
-        let row = |id: &str, text: &str| piece(id, &maud::html! { li id=(id) { (text) } }).0;
-        let list = |rows: &str| piece("l", &PreEscaped(format!("<ul id=\"l\">{rows}</ul>"))).0;
+        let row = |id: &str, text: &str| piece(id, &maud::html! { li id=(id) { (text) } }).into_string();
+        let list =
+            |rows: &str| piece("l", &Html::from_already_escaped(format!("<ul id=\"l\">{rows}</ul>"))).into_string();
         let first = Page::new(1, &list(&(row("a", "1") + &row("b", "\u{1}(x"))), None);
         assert_eq!(first.html, "<ul id=\"l\"><li id=\"a\">1</li><li id=\"b\">\u{1}(x</li></ul>");
         let second = Page::new(2, &list(&(row("a", "2") + &row("b", "\u{1}(x"))), Some(&first));

@@ -14,10 +14,10 @@ pub mod storage;
 pub mod terminal;
 
 use axum::Router;
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http::StatusCode;
-use maud::Markup;
+use maud::Html;
 use skep_backend::ControlError;
 
 use crate::App;
@@ -51,8 +51,8 @@ pub(crate) fn pages() -> Router<App> {
         .fallback(page::show)
 }
 
-pub(crate) fn html(status: StatusCode, page: &Markup) -> impl IntoResponse {
-    (status, Html(page.0.clone()))
+pub(crate) fn html(status: StatusCode, page: &Html) -> impl IntoResponse {
+    (status, axum::response::Html(page.clone().into_string()))
 }
 
 /// A page for an error of the cluster.

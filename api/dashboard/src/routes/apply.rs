@@ -168,5 +168,5 @@ async fn answer(app: &App, session: &Session, headers: &HeaderMap, applied: Appl
     };
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/apply", loads: &loads };
-    respond_once(headers, &view::shell(&cx, "Apply a file", false, &apply::page(&applied)))
+    respond_once(headers, view::shell(&cx, "Apply a file", false, &apply::page(&applied)))
 }

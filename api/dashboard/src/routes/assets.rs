@@ -66,7 +66,8 @@ pub async fn mark_with_problems() -> Response {
 }
 
 fn icon(more: &str) -> Response {
-    let svg = view::mark().0.replacen("<svg ", r##"<svg xmlns="http://www.w3.org/2000/svg" fill="#d99a1c" "##, 1);
+    let svg =
+        view::mark().into_string().replacen("<svg ", r##"<svg xmlns="http://www.w3.org/2000/svg" fill="#d99a1c" "##, 1);
     let svg = svg.replacen("class=\"door\"", "fill=\"#fff\"", 1).replacen("</svg>", &format!("{more}</svg>"), 1);
     ([(CONTENT_TYPE, "image/svg+xml"), (CACHE_CONTROL, "max-age=86400")], svg).into_response()
 }

@@ -4,10 +4,10 @@ use std::sync::{Arc, PoisonError};
 
 use axum::Extension;
 use axum::extract::{Request, State};
-use axum::response::{Html, IntoResponse, Response};
+use axum::response::{IntoResponse, Response};
 use http::header::{CONTENT_ENCODING, VARY};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use maud::Markup;
+use maud::Html;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::ServiceOverview;
 use skep_proto::model::load::INTERVAL;
@@ -56,7 +56,7 @@ impl App {
             let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(&address.query).finish();
             let past = self.past_of(snapshot, stack, &query).await?;
             let cx = Context { snapshot, role, path: "/services", loads: &view::ContainerLoads::new() };
-            let make = || view::shell(&cx, stack, true, &view::stack::page(&cx, &past)).0;
+            let make = || view::shell(&cx, stack, true, &view::stack::page(&cx, &past)).into_string();
             return Some(self.shared.pages.get(&key, snapshot.revision, make));
         }
         let service = match address.service() {
@@ -74,7 +74,7 @@ impl App {
         let make = || {
             let cx = Context { snapshot, role, path: &address.path, loads: &loads };
             let (title, main) = content(&cx, address, service);
-            view::shell(&cx, &title, true, &main).0
+            view::shell(&cx, &title, true, &main).into_string()
         };
         Some(self.shared.pages.get(&key, snapshot.revision, make))
     }
@@ -98,7 +98,7 @@ impl App {
     }
 }
 
-fn content(cx: &Context<'_>, address: &Address, service: Option<&ServiceOverview>) -> (String, Markup) {
+fn content(cx: &Context<'_>, address: &Address, service: Option<&ServiceOverview>) -> (String, Html) {
     if let Some(service) = service {
         return (service.name().to_owned(), view::service::page(cx, service));
     }
@@ -130,18 +130,20 @@ pub async fn show(State(app): State<App>, Extension(session): Extension<Session>
         let text = format!("There is no page {}. It may have been removed.", address.path);
         return html(StatusCode::NOT_FOUND, &messages::error("Not found", &text)).into_response();
     };
-    let note = app.take_note(&session).map(|note| messages::note(&note).0).unwrap_or_default();
+    let note = app.take_note(&session).map(|note| messages::note(&note).into_string()).unwrap_or_default();
     respond(request.headers(), page.html.replacen(NOTE, &note, 1))
 }
 
 /// Answers with a page that is made for this request alone.
-pub fn respond_once(headers: &HeaderMap, page: &Markup) -> Response {
-    respond(headers, live::without_marks(&page.0).replacen(NOTE, "", 1))
+pub fn respond_once(headers: &HeaderMap, page: Html) -> Response {
+    respond(headers, live::without_marks(&page.into_string()).replacen(NOTE, "", 1))
 }
 
 fn respond(headers: &HeaderMap, page: String) -> Response {
-    let Some(compressed) = compress::gzip(headers, page.as_bytes()) else { return Html(page).into_response() };
-    let mut response = Html(compressed).into_response();
+    let Some(compressed) = compress::gzip(headers, page.as_bytes()) else {
+        return axum::response::Html(page).into_response();
+    };
+    let mut response = axum::response::Html(compressed).into_response();
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     response.headers_mut().insert(VARY, HeaderValue::from_static("accept-encoding"));
     response
@@ -158,5 +160,5 @@ pub async fn doctor(State(app): State<App>, Extension(session): Extension<Sessio
         .map_err(|error| error.to_string());
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/nodes", loads: &loads };
-    respond_once(&headers, &view::shell(&cx, "Checks", false, &view::nodes::checks(&answer)))
+    respond_once(&headers, view::shell(&cx, "Checks", false, &view::nodes::checks(&answer)))
 }

@@ -10,7 +10,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::StreamExt;
 use http::{HeaderMap, Method, StatusCode};
-use maud::PreEscaped;
+use maud::Html;
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::Audience;
 use skep_operations::Backend;
@@ -78,9 +78,9 @@ pub async fn show(
     }
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &loads };
-    let page = view::shell(&cx, &past.stack, true, &stack::page(&cx, &past)).0;
-    let note = app.take_note(&session).map(|note| messages::note(&note).0).unwrap_or_default();
-    respond_once(&headers, &PreEscaped(page.replacen(view::NOTE, &note, 1)))
+    let page = view::shell(&cx, &past.stack, true, &stack::page(&cx, &past)).into_string();
+    let note = app.take_note(&session).map(|note| messages::note(&note).into_string()).unwrap_or_default();
+    respond_once(&headers, Html::from_already_escaped(page.replacen(view::NOTE, &note, 1)))
 }
 
 impl App {
@@ -179,7 +179,7 @@ pub async fn rollback(
     };
     let loads = view::ContainerLoads::new();
     let cx = Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &loads };
-    respond_once(&headers, &view::shell(&cx, "Roll back", false, &stack::releases::rollback(&name, number, &outcome)))
+    respond_once(&headers, view::shell(&cx, "Roll back", false, &stack::releases::rollback(&name, number, &outcome)))
 }
 
 async fn roll_back(backend: Backend, stack: &str, number: u64, seen: Option<String>) -> Result<Outcome, Refused> {

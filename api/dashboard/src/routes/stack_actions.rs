@@ -74,7 +74,7 @@ pub async fn backups(
     };
     let cx =
         Context { snapshot: &snapshot, role: session.role, path: "/services", loads: &view::ContainerLoads::new() };
-    respond_once(&headers, &view::shell(&cx, "Restore", false, &view::stack::protection::backups(&stack, &list)))
+    respond_once(&headers, view::shell(&cx, "Restore", false, &view::stack::protection::backups(&stack, &list)))
 }
 
 fn not_allowed() -> Response {

@@ -82,7 +82,7 @@ pub async fn show(
     let (path, loads) = (format!("/services/{}", task.service_name), view::ContainerLoads::new());
     let cx = Context { snapshot: &snapshot, role: session.role, path: &path, loads: &loads };
     let page = view::shell(&cx, "Terminal", false, &view::terminal::page(&cx, task, &container));
-    respond_once(&headers, &page)
+    respond_once(&headers, page)
 }
 
 /// Whoever has a shell in a container that mounts a node's disk is root there.

@@ -1,6 +1,6 @@
 //! A Compose file or manifest, and what applying it would change. Only then there is a button to do it.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::command;
 
@@ -33,7 +33,7 @@ pub struct Outcome {
 const EXAMPLE: &str =
     "services:\n  web:\n    image: skep/whoami\n    ports: [\"8080:80\"]\n    deploy:\n      replicas: 2\n";
 
-pub fn page(applied: &Applied) -> Markup {
+pub fn page(applied: &Applied) -> Html {
     let has_changes = matches!(&applied.output, Some(Ok(output)) if !output.is_done && output.has_changes);
     html! {
         h1 { "Apply a file" }
@@ -67,7 +67,7 @@ pub fn page(applied: &Applied) -> Markup {
 }
 
 /// The field that says which plan the user has seen. With losses it is only sent after their consent.
-pub fn seen(outcome: &Outcome) -> Markup {
+pub fn seen(outcome: &Outcome) -> Html {
     html! {
         @if outcome.has_losses && !outcome.is_done {
             label.error { input type="checkbox" name="seen" value=(outcome.fingerprint) required; " I accept these losses" }
@@ -78,7 +78,7 @@ pub fn seen(outcome: &Outcome) -> Markup {
 }
 
 /// A line for each object, with its changed fields below it.
-pub fn plan(output: &str) -> Markup {
+pub fn plan(output: &str) -> Html {
     let look = |line: &str| match line.chars().next() {
         Some('+') => "create",
         Some('~') => "change",
@@ -99,7 +99,7 @@ mod tests {
     fn only_a_plan_with_changes_can_be_applied() {
         let shown = |has_changes, is_done| {
             let output = Some(Ok(Outcome { has_changes, is_done, ..Outcome::default() }));
-            page(&Applied { output, ..Applied::default() }).0.contains("Apply these changes")
+            page(&Applied { output, ..Applied::default() }).into_string().contains("Apply these changes")
         };
         assert_eq!([shown(true, false), shown(false, false), shown(true, true)], [true, false, false]);
     }

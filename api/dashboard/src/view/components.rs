@@ -1,6 +1,6 @@
 //! Parts that several pages have.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::overview::{Condition, Overview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::load::{KEPT, LoadPoint};
@@ -29,7 +29,7 @@ pub fn class(condition: Condition) -> &'static str {
 }
 
 /// A skep: a hive of coiled straw.
-pub fn mark() -> Markup {
+pub fn mark() -> Html {
     html! {
         svg viewBox="0 0 24 24" width="24" height="24" aria-hidden="true" {
             @for (x, y, width) in [(8.5, 2.5, 7.0), (5.5, 7.2, 13.0), (3.5, 11.9, 17.0), (2.5, 16.6, 19.0)] {
@@ -41,7 +41,7 @@ pub fn mark() -> Markup {
 }
 
 /// Slots as hexagons, one for each task.
-pub fn hexagons(overview: &Overview, slots: &[(Slot, &Task)]) -> Markup {
+pub fn hexagons(overview: &Overview, slots: &[(Slot, &Task)]) -> Html {
     let title = |slot: &Slot, task: &Task| {
         let node = slot.node.map_or("no node", |node| overview.nodes[node].name());
         format!("{} {} on {node}", task_name(task), slot.condition.as_str())
@@ -64,17 +64,17 @@ pub fn task_name(task: &Task) -> String {
 }
 
 /// Something that may hold a password. It is shown after a click.
-pub fn concealed(content: &Markup) -> Markup {
+pub fn concealed(content: &Html) -> Html {
     html! { details.secret { summary { "Show" } (content) } }
 }
 
 /// A command to copy.
-pub fn command(text: &str) -> Markup {
+pub fn command(text: &str) -> Html {
     html! { span.command { code { (text) } button.copy type="button" { "Copy" } } }
 }
 
 /// A button that carries out an action; its title is the command.
-pub fn button(label: &str, action: &Action) -> Markup {
+pub fn button(label: &str, action: &Action) -> Html {
     html! {
         form.inline method="post" action="/do" {
             @for (name, value) in form::fields(action) { input type="hidden" name=(name) value=(value); }
@@ -85,7 +85,7 @@ pub fn button(label: &str, action: &Action) -> Markup {
 
 /// A form for an action, with the command that does the same. `field` asks for the action's value. Who may not act sees
 /// the command alone.
-pub fn action(cx: &Context<'_>, needs: Role, label: &str, action: &Action, field: &Markup) -> Markup {
+pub fn action(cx: &Context<'_>, needs: Role, label: &str, action: &Action, field: &Html) -> Html {
     let asked = form::asked(action);
     let is_final = matches!(action, Action::Remove { .. });
     html! {
@@ -100,30 +100,30 @@ pub fn action(cx: &Context<'_>, needs: Role, label: &str, action: &Action, field
 }
 
 /// A time. The script shows how long ago it was; without it the clock is shown.
-pub fn when(at: Timestamp) -> Markup {
+pub fn when(at: Timestamp) -> Html {
     let time = i64::try_from(at.0).ok().and_then(|at| jiff::Timestamp::from_millisecond(at).ok());
     let time = time.unwrap_or_default().to_string();
     html! { @if at.0 > 0 { time datetime=(time) { (time.get(11..19).unwrap_or_default()) " UTC" } } }
 }
 
 /// A time as the date and clock of the reader.
-pub fn clock(at: Timestamp) -> Markup {
+pub fn clock(at: Timestamp) -> Html {
     html! { span.clock { (when(at)) } }
 }
 
-pub fn stack_link(stack: &str) -> Markup {
+pub fn stack_link(stack: &str) -> Html {
     // A label may have any text, and a space is a plus only in a query.
     let name = String::from_iter(url::form_urlencoded::byte_serialize(stack.as_bytes())).replace('+', "%20");
     html! { a href={ "/stacks/" (name) } { (stack) } }
 }
 
 /// How long something has been so.
-pub fn lasts(at: Timestamp) -> Markup {
+pub fn lasts(at: Timestamp) -> Html {
     html! { span.lasts { (when(at)) } }
 }
 
 /// A share of a whole in percent, as a bar. In steps of 4, so that noise changes nothing.
-pub fn bar(label: &str, percent: u64) -> Markup {
+pub fn bar(label: &str, percent: u64) -> Html {
     let step = percent.min(100).div_ceil(4);
     html! {
         svg.bar.hot[percent > 85] viewBox="0 0 25 2" preserveAspectRatio="none" role="img" aria-label={ (label) " " (step * 4) " %" } {
@@ -136,7 +136,7 @@ pub fn bar(label: &str, percent: u64) -> Markup {
 
 /// The last hour, the newest at the right: a column for each minute, with the highest of its points. `full` is the
 /// height of the diagram; what is higher raises it.
-pub fn diagram(points: &[LoadPoint], value: impl Fn(&LoadPoint) -> u64, full: u64, label: &str) -> Markup {
+pub fn diagram(points: &[LoadPoint], value: impl Fn(&LoadPoint) -> u64, full: u64, label: &str) -> Html {
     let recent = &points[points.len().saturating_sub(KEPT)..];
     let columns: Vec<u64> = recent.rchunks(MINUTE).map(|minute| minute.iter().map(&value).max().unwrap_or(0)).collect();
     let full = columns.iter().copied().fold(full, u64::max).max(1);

@@ -1,6 +1,6 @@
 //! What a service consists of, and what its last change was.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skep_docker_json::fields;
 use skep_docker_json::visible;
@@ -19,7 +19,7 @@ use crate::live::piece;
 /// Shown in place of a value that may be a secret.
 const HIDDEN: &str = "•••";
 
-pub fn section(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+pub fn section(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let task = &service.service.spec.task;
     let networks: Vec<&str> = task.networks.iter().map(|n| cx.overview().network_name(&n.target)).collect();
     let resources = &task.resources;
@@ -44,11 +44,11 @@ pub fn section(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
     )
 }
 
-fn list(facts: &[(&str, String)]) -> Markup {
+fn list(facts: &[(&str, String)]) -> Html {
     html! { dl { @for (name, value) in facts.iter().filter(|(_, value)| !value.is_empty()) { dt { (name) } dd { code { (value) } } } } }
 }
 
-fn container_facts(cx: &Context<'_>, container: &ContainerSpec) -> Markup {
+fn container_facts(cx: &Context<'_>, container: &ContainerSpec) -> Html {
     let facts = [
         ("Container", container.name.clone()),
         ("Image", without_digest(&container.image).to_owned()),
@@ -67,7 +67,7 @@ fn container_facts(cx: &Context<'_>, container: &ContainerSpec) -> Markup {
     }
 }
 
-fn variables(cx: &Context<'_>, container: &ContainerSpec) -> Markup {
+fn variables(cx: &Context<'_>, container: &ContainerSpec) -> Html {
     html! {
         @if !container.env.is_empty() {
             details {
@@ -118,7 +118,7 @@ pub fn differences(cx: &Context<'_>, before: Value, now: Value) -> Vec<Differenc
     fields::diff(&whole[0], &whole[1]).iter().map(shown).collect()
 }
 
-pub fn difference_table(differences: &[Difference]) -> Markup {
+pub fn difference_table(differences: &[Difference]) -> Html {
     html! {
         table.diff { @for Difference { name, old, new, is_secret } in differences { tr {
             @let values = html! { @if let Some(old) = old { del { (old) } } @if let Some(new) = new { ins { (new) } } };
@@ -149,7 +149,7 @@ fn readable(path: &[String], value: &Value) -> String {
 }
 
 /// When a service was changed last, and by whom.
-fn author(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+fn author(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let subject = Subject::Service(service.name().to_owned());
     let change = cx.snapshot.history().iter().find(|entry| entry.is_change && entry.subject == subject);
     html! {
@@ -159,7 +159,7 @@ fn author(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
     }
 }
 
-pub fn last_change(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+pub fn last_change(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let found = &service.service;
     let Some(previous) = &found.previous else {
         return piece(

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::history::Entry;
 use skep_proto::model::finding::Subject;
 
@@ -11,7 +11,7 @@ use crate::live::piece;
 
 const SHOWN: usize = 200;
 
-pub fn page(cx: &Context<'_>, filter: &str) -> Markup {
+pub fn page(cx: &Context<'_>, filter: &str) -> Html {
     html! {
         div.head {
             h1 { "Events" }
@@ -23,7 +23,7 @@ pub fn page(cx: &Context<'_>, filter: &str) -> Markup {
     }
 }
 
-pub fn recent(cx: &Context<'_>, id: &str, most: usize) -> Markup {
+pub fn recent(cx: &Context<'_>, id: &str, most: usize) -> Html {
     let entries = cx.snapshot.history();
     piece(
         id,
@@ -36,7 +36,7 @@ pub fn recent(cx: &Context<'_>, id: &str, most: usize) -> Markup {
     )
 }
 
-fn row(list: &str, entry: &Entry) -> Markup {
+fn row(list: &str, entry: &Entry) -> Html {
     let (name, link) = match &entry.subject {
         Subject::Service(name) => (name.as_str(), format!("/services/{name}")),
         Subject::Node(name) => (name.as_str(), format!("/nodes#{name}")),

@@ -1,6 +1,6 @@
 //! Pages without the cluster: signing in, errors; and the message about the last action.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::model::action::Action;
 
 use super::{button, command, document, mark};
@@ -12,7 +12,7 @@ pub struct Note {
     pub result: Result<Option<Action>, String>,
 }
 
-pub fn note(note: &Note) -> Markup {
+pub fn note(note: &Note) -> Html {
     html! {
         div.note.(if note.result.is_ok() { "run" } else { "bad" }) role="status" {
             @match &note.result {
@@ -26,13 +26,13 @@ pub fn note(note: &Note) -> Markup {
     }
 }
 
-fn alone(title: &str, text: &Markup) -> Markup {
+fn alone(title: &str, text: &Html) -> Html {
     let body = html! { main.door #main { (mark()) h1 { (title) } (text) } };
     document(title, "/mark.svg", None, 0, &body)
 }
 
 /// The page for browsers without a session.
-pub fn sign_in(is_wrong_link: bool) -> Markup {
+pub fn sign_in(is_wrong_link: bool) -> Html {
     alone(
         "Sign in",
         &html! {
@@ -44,12 +44,12 @@ pub fn sign_in(is_wrong_link: bool) -> Markup {
 }
 
 /// The page of a link that has not been used yet.
-pub fn invitation() -> Markup {
+pub fn invitation() -> Html {
     alone("Sign in", &html! { p { "This link works once." } form method="post" { button { "Open the dashboard" } } })
 }
 
 /// Continues with the proof of the session. After a sign-in it first stores that `proof`.
-pub fn resume(proof: Option<&str>) -> Markup {
+pub fn resume(proof: Option<&str>) -> Html {
     html! {
         (maud::DOCTYPE)
         html lang="en" data-proof=[proof] data-resume {
@@ -66,6 +66,6 @@ pub fn resume(proof: Option<&str>) -> Markup {
     }
 }
 
-pub fn error(title: &str, text: &str) -> Markup {
+pub fn error(title: &str, text: &str) -> Html {
     alone(title, &html! { p { (text) } p { a href="/" { "Back to the overview" } } })
 }

@@ -20,7 +20,7 @@ mod volumes;
 
 use std::collections::HashMap;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use skep_observe::observer::Snapshot;
 use skep_observe::overview::{Condition, Overview, ServiceOverview};
 use skep_proto::model::doctor::Outcome;
@@ -93,7 +93,7 @@ impl Context<'_> {
 }
 
 /// The frame around a page. Its pieces are updated if `is_live`.
-pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Markup) -> Markup {
+pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Html) -> Html {
     let problems = cx.snapshot.findings.iter().filter(|one| one.outcome == Outcome::Failed).count();
     let (look, health) = match (problems, cx.snapshot.findings.len() - problems) {
         (0, 0) => ("run", "No problems".to_owned()),
@@ -118,7 +118,7 @@ pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Markup) -> Mar
             button #keys type="button" aria-label="Keyboard shortcuts" title="Keyboard shortcuts (?)" { "?" }
         }
         main #main tabindex="-1" {
-            (maud::PreEscaped(NOTE))
+            (Html::from_already_escaped_const(NOTE))
             (main)
         }
         footer #offline hidden { "Not connected: this page may be out of date. Reconnecting…" }
@@ -128,7 +128,7 @@ pub fn shell(cx: &Context<'_>, title: &str, is_live: bool, main: &Markup) -> Mar
 }
 
 /// A whole HTML document.
-pub fn document(title: &str, icon: &str, revision: Option<u64>, now: u64, body: &Markup) -> Markup {
+pub fn document(title: &str, icon: &str, revision: Option<u64>, now: u64, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::overview::{Overview, ServiceOverview};
 use skep_proto::model::Network;
 use skep_proto::model::network::INGRESS_VNI;
@@ -23,7 +23,7 @@ const NAME: usize = 14;
 /// Colours of lines in the style sheet.
 const COLOURS: usize = 6;
 
-pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Markup {
+pub fn page(cx: &Context<'_>, stack: Option<&str>) -> Html {
     let overview = cx.overview();
     let is_connected = |s: &&ServiceOverview| !s.service.spec.task.networks.is_empty() || !entrances(s).is_empty();
     let shown = overview.services.iter().filter(|s| stack.is_none_or(|wanted| s.stack() == wanted));
@@ -73,7 +73,7 @@ fn service_counts(overview: &Overview) -> Vec<usize> {
     counts
 }
 
-fn row(network: &Network, services: usize) -> Markup {
+fn row(network: &Network, services: usize) -> Html {
     html! {
         tr {
             th scope="row" {
@@ -117,7 +117,7 @@ fn entrances(ServiceOverview { service, .. }: &ServiceOverview) -> Vec<String> {
     all
 }
 
-fn picture(cx: &Context<'_>, services: &[&ServiceOverview], networks: &[&Network]) -> Markup {
+fn picture(cx: &Context<'_>, services: &[&ServiceOverview], networks: &[&Network]) -> Html {
     let width = LEFT + services.len().max(1) * BOX_WIDTH + 10;
     let line_y = |i: usize| BOX_Y + 66 + i * LINE_HEIGHT;
     let height = line_y(networks.len());

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::overview::{NodeOverview, Overview, ServiceOverview, Slot};
 use skep_proto::model::action::Action;
 use skep_proto::model::doctor::{Diagnosis, Outcome};
@@ -16,7 +16,7 @@ use crate::live::piece;
 /// Nodes of one page. Of more, those that need attention come first, and the filter looks at all.
 const MAX_NODES: usize = 100;
 
-pub fn page(cx: &Context<'_>, only: &str) -> Markup {
+pub fn page(cx: &Context<'_>, only: &str) -> Html {
     let overview = cx.overview();
     let is_wanted = |node: &NodeOverview| {
         let labels = &node.node.spec.annotations.labels;
@@ -80,7 +80,7 @@ fn room(cx: &Context<'_>) -> String {
     }
 }
 
-fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Markup {
+fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Html {
     let overview = cx.overview();
     let node = &overview.nodes[index];
     let (name, found) = (node.name(), &node.node);
@@ -138,7 +138,7 @@ fn row(cx: &Context<'_>, index: usize, here: &[(Slot, &Task)]) -> Markup {
 }
 
 /// What `skep doctor` found. The same finding of several nodes is shown once.
-pub fn checks(answer: &Result<Diagnosis, String>) -> Markup {
+pub fn checks(answer: &Result<Diagnosis, String>) -> Html {
     let mut found: Vec<(Outcome, &str, &str, &str, Vec<String>)> = Vec::new();
     let checks = answer
         .iter()

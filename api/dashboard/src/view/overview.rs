@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::findings;
 use skep_observe::overview::{Condition, NodeOverview, Overview, ServiceOverview};
 use skep_proto::model::doctor::Outcome;
@@ -21,7 +21,7 @@ const SERVICES: (usize, usize) = (40, 12);
 /// Findings that are shown, and those of them that are open at first.
 const FINDINGS: (usize, usize) = (20, 3);
 
-pub fn page(cx: &Context<'_>) -> Markup {
+pub fn page(cx: &Context<'_>) -> Html {
     let (overview, found) = (cx.overview(), &cx.snapshot.findings);
     let mut services: Vec<&ServiceOverview> = overview.services.iter().collect();
     services.sort_by_cached_key(|service| cx.condition(service).min(Condition::Running));
@@ -60,7 +60,7 @@ pub fn page(cx: &Context<'_>) -> Markup {
     }
 }
 
-fn first_service() -> Markup {
+fn first_service() -> Html {
     html! {
         section.empty {
             h2 { "Start a first service" }
@@ -72,7 +72,7 @@ fn first_service() -> Markup {
 }
 
 /// What the loss of each server would cost.
-fn losses(overview: &Overview) -> Markup {
+fn losses(overview: &Overview) -> Html {
     const SHOWN: usize = 10;
     let with_data = BTreeSet::from_iter(
         overview
@@ -122,7 +122,7 @@ fn link(finding: &Finding) -> String {
     }
 }
 
-pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Markup {
+pub fn finding(cx: &Context<'_>, one: &Finding, is_open: bool) -> Html {
     let key = one.key();
     let logs = if let Subject::Service(name) = &one.subject { Some(Advice::logs(name)) } else { None };
     let look = if one.outcome == Outcome::Failed { "bad" } else { "wait" };
@@ -155,7 +155,7 @@ struct Column {
 }
 
 /// Services by nodes: where everything runs.
-fn grid(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
+fn grid(cx: &Context<'_>, services: &[&ServiceOverview]) -> Html {
     let overview = cx.overview();
     let columns = columns(overview);
     let has_waiting = services.iter().any(|service| service.slots.iter().any(|slot| slot.node.is_none()));
@@ -176,7 +176,7 @@ fn grid(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
     }
 }
 
-fn head(cx: &Context<'_>, column: &Column) -> Markup {
+fn head(cx: &Context<'_>, column: &Column) -> Html {
     let nodes = &cx.overview().nodes;
     let is_lost = column.nodes.iter().all(|node| nodes[*node].is_lost());
     let loads: Vec<(u64, u64)> = column.nodes.iter().filter_map(|node| load(cx, *node)).collect();
@@ -190,7 +190,7 @@ fn head(cx: &Context<'_>, column: &Column) -> Markup {
     }
 }
 
-fn row(cx: &Context<'_>, service: &ServiceOverview, columns: &[Column], has_waiting: bool) -> Markup {
+fn row(cx: &Context<'_>, service: &ServiceOverview, columns: &[Column], has_waiting: bool) -> Html {
     let overview = cx.overview();
     let on = |is_wanted: &dyn Fn(Option<usize>) -> bool| -> Vec<_> {
         service.slot_tasks().filter(|(slot, _)| is_wanted(slot.node)).collect()
@@ -241,7 +241,7 @@ fn columns(overview: &Overview) -> Vec<Column> {
 }
 
 /// Each node as one small hexagon: a thousand fit on a screen.
-fn all_nodes(cx: &Context<'_>) -> Markup {
+fn all_nodes(cx: &Context<'_>) -> Html {
     let nodes = &cx.overview().nodes;
     let look = |i: usize| match (nodes[i].is_lost(), nodes[i].is_available()) {
         (true, _) => "bad",

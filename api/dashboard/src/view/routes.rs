@@ -1,6 +1,6 @@
 //! Routes, with their requests and certificates.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::overview::ServiceOverview;
 use skep_proto::model::gateway::RouteStatus;
 use skep_proto::model::traffic::RouteTraffic;
@@ -11,7 +11,7 @@ use crate::live::piece;
 /// Rows of a table.
 const ROWS: usize = 500;
 
-pub fn page(cx: &Context<'_>) -> Markup {
+pub fn page(cx: &Context<'_>) -> Html {
     let all = Vec::from_iter(&cx.snapshot.routes);
     html! {
         div.head {
@@ -28,7 +28,7 @@ pub fn page(cx: &Context<'_>) -> Markup {
 }
 
 /// Nothing is visible for a service without routes and without a decision about its scale or its canary.
-pub fn of_service(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+pub fn of_service(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let own = Vec::from_iter(cx.snapshot.routes.iter().filter(|status| status.service == service.name()));
     let mut sum = RouteTraffic::default();
     own.iter().for_each(|status| sum.add(&status.traffic));
@@ -44,13 +44,13 @@ pub fn of_service(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
     piece("requests", &section)
 }
 
-pub fn figures(traffic: &RouteTraffic) -> Markup {
+pub fn figures(traffic: &RouteTraffic) -> Html {
     let [rate, failed, latency] = traffic.describe();
     html! { p { (rate) " requests a second; " (failed) " fail, and 95 % are answered in " (latency) "." } }
 }
 
 /// Routes whose certificate has a problem come first.
-fn table(cx: &Context<'_>, mut routes: Vec<&RouteStatus>) -> Markup {
+fn table(cx: &Context<'_>, mut routes: Vec<&RouteStatus>) -> Html {
     let is_bad = |status: &RouteStatus| status.certificate.as_ref().is_some_and(|one| !one.error.is_empty());
     routes.sort_by_key(|status| !is_bad(status));
     html! {

@@ -1,6 +1,6 @@
 //! One service: its state, its tasks with their history, logs, configuration, last change, actions.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::findings::{end_of, waits_for};
 use skep_observe::overview::{Condition, ServiceOverview, Slot};
 use skep_proto::command_line::quote;
@@ -20,7 +20,7 @@ const SLOTS: usize = 200;
 /// A quarter of one CPU fills the diagram, so that little use still has a shape.
 const QUARTER: u64 = 250;
 
-pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+pub fn page(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let found = cx.snapshot.findings.iter().filter(|f| f.subject == Subject::Service(service.name().to_owned()));
     html! {
         (piece("state", &html! {
@@ -67,7 +67,7 @@ fn state(service: &ServiceOverview) -> String {
 }
 
 /// A row for each place: the present task, and those before it.
-fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let all = &**service.tasks;
     let place = |task: &Task| (task.slot, task.node.filter(|_| task.slot == 0));
     let places = all.chunk_by(|a, b| place(a) == place(b)).scan(0, |at, tasks| {
@@ -96,7 +96,7 @@ fn tasks(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
     )
 }
 
-fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task]) -> Markup {
+fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task]) -> Html {
     let range = from..from + tasks.len();
     // During an update with the order start-first, a place has two live tasks: the newer one is shown.
     let Some(slot) = service.slots.iter().rfind(|slot| range.contains(&slot.task)) else { return html! {} };
@@ -134,7 +134,7 @@ fn row(cx: &Context<'_>, service: &ServiceOverview, from: usize, tasks: &[Task])
     )
 }
 
-fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Markup {
+fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Html {
     let end = |task: &Task| match Condition::of(task.status.state) {
         Condition::Failing if task.status.exit_code.is_some() => end_of(task),
         Condition::Failing => task.status.error(),
@@ -153,7 +153,7 @@ fn earlier_tasks(cx: &Context<'_>, earlier: &[&Task]) -> Markup {
     }
 }
 
-fn logs(service: &ServiceOverview) -> Markup {
+fn logs(service: &ServiceOverview) -> Html {
     let name = service.name();
     let follow = format!("skep service logs -f --tail 100 {}", quote(name));
     html! {
@@ -169,7 +169,7 @@ fn logs(service: &ServiceOverview) -> Markup {
     }
 }
 
-fn actions(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+fn actions(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let name = || service.name().to_owned();
     let image = service.image().to_owned();
     let none = html! {};

@@ -1,6 +1,6 @@
 //! All services, by stack.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::overview::{Condition, Overview, ServiceOverview};
 use skep_proto::model::ServiceMode;
 use skep_proto::model::service::{Protocol, PublishMode};
@@ -12,7 +12,7 @@ use crate::live::piece;
 /// Services of one page. Of more, those that need attention come first.
 const MAX_SERVICES: usize = 500;
 
-pub fn page(cx: &Context<'_>) -> Markup {
+pub fn page(cx: &Context<'_>) -> Html {
     let overview = cx.overview();
     let failing = overview.services.iter().filter(|service| needs_attention(service)).count();
     let mut services: Vec<&ServiceOverview> = overview.services.iter().collect();
@@ -42,7 +42,7 @@ fn needs_attention(service: &ServiceOverview) -> bool {
     service.condition <= Condition::Waiting
 }
 
-fn of_stack(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
+fn of_stack(cx: &Context<'_>, services: &[&ServiceOverview]) -> Html {
     let stack = services[0].stack();
     let id = format!("stack-{stack}");
     piece(
@@ -59,7 +59,7 @@ fn of_stack(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
     )
 }
 
-fn row(cx: &Context<'_>, service: &ServiceOverview) -> Markup {
+fn row(cx: &Context<'_>, service: &ServiceOverview) -> Html {
     let overview = cx.overview();
     let id = format!("service-{}", service.service.id);
     piece(
@@ -88,7 +88,7 @@ pub fn counts(service: &ServiceOverview) -> String {
 }
 
 /// Published ports. Those of the routing mesh are links: every node answers them.
-pub fn ports(overview: &Overview, service: &ServiceOverview) -> Markup {
+pub fn ports(overview: &Overview, service: &ServiceOverview) -> Html {
     let ready = overview.nodes.iter().find(|node| node.is_ready()).and_then(|node| node.node.address);
     let host = match ready {
         Some(std::net::IpAddr::V6(address)) => format!("[{address}]"),
@@ -115,7 +115,7 @@ pub fn ports(overview: &Overview, service: &ServiceOverview) -> Markup {
 }
 
 /// The progress of an update.
-pub fn progress(service: &ServiceOverview) -> Markup {
+pub fn progress(service: &ServiceOverview) -> Html {
     let all = service.counts.desired.max(1);
     html! {
         @if service.is_updating() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::model::finding::Finding;
 use skep_proto::model::storage::StorageReport;
 use skep_proto::model::volume::VolumeCopy;
@@ -23,7 +23,7 @@ struct ImageUse<'a> {
     size: u64,
 }
 
-pub fn page(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> Markup {
+pub fn page(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> Html {
     let found = || reports.iter().filter_map(|(node, report)| Some((node.as_str(), report.as_ref().ok()?)));
     let mut images: BTreeMap<(&str, &str), ImageUse<'_>> = BTreeMap::new();
     for (node, report) in found() {
@@ -75,7 +75,7 @@ pub fn page(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> M
     }
 }
 
-fn image_name(name: &str, repository: &str, id: &str) -> Markup {
+fn image_name(name: &str, repository: &str, id: &str) -> Html {
     let id = id.trim_start_matches("sha256:").get(..12).unwrap_or(id);
     html! {
         @if !name.is_empty() { code { (name) } }
@@ -84,7 +84,7 @@ fn image_name(name: &str, repository: &str, id: &str) -> Markup {
     }
 }
 
-fn disk(node: &str, report: &Result<StorageReport, String>) -> Markup {
+fn disk(node: &str, report: &Result<StorageReport, String>) -> Html {
     html! {
         tr {
             th scope="row" { (node) }

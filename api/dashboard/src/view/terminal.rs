@@ -1,11 +1,11 @@
 //! The page of a terminal; `ui/term.js` is its screen.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::model::Task;
 
 use super::{Context, command, task_name};
 
-pub fn page(cx: &Context<'_>, task: &Task, container: &str) -> Markup {
+pub fn page(cx: &Context<'_>, task: &Task, container: &str) -> Html {
     let node = task.node.and_then(|id| cx.overview().node_of(id)).map_or("", |node| node.name());
     html! {
         h1 { (task_name(task)) " " span.quiet { "on " (node) } }

@@ -102,7 +102,7 @@ fn pages(snapshot: &Snapshot, role: Role) -> Vec<String> {
         terminal::page(&cx, snapshot.overview.tasks().next().unwrap(), BOLD),
         stack::page(&cx, &past(snapshot)),
     ];
-    mains.iter().map(|main| without_marks(&shell(&cx, BOLD, true, main).0)).collect()
+    mains.iter().map(|main| without_marks(&shell(&cx, BOLD, true, main).into_string())).collect()
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn volumes_come_first_and_those_with_problems_before_larger_ones() {
         recovery_error: BOLD.into(),
         ..VolumeCopy::default()
     };
-    let page = storage::page(&reports, &[big, away], &[]).0;
+    let page = storage::page(&reports, &[big, away], &[]).into_string();
     assert_eq!((page.matches("&lt;b&gt;bold").count(), page.contains("<b>")), (7, false), "{page}");
     let order = [">Volumes<", ">unavailable<", ">big<", ">1 GiB<", ">w2, 12 s behind<", ">Disks<", ">Images<"];
     assert!(order.map(|text| page.find(text).expect(text)).is_sorted(), "{page}");
@@ -161,7 +161,7 @@ fn a_cluster_without_services_says_how_to_start_one() {
     let empty = Snapshot::of(overview_of(&Sample::new(&["m1"]).state(), &[]));
     let loads = ContainerLoads::new();
     let cx = Context { snapshot: &empty, role: Role::Viewer, path: "/", loads: &loads };
-    assert!(overview::page(&cx).0.contains("skep service create --name hello"));
+    assert!(overview::page(&cx).into_string().contains("skep service create --name hello"));
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn storage_names_images_counts_layers_once_and_flags_a_split_volume() {
     let images = vec![image("a"), image("b")];
     let report = StorageReport { images, layers_size: Some(1 << 30), volumes, ..StorageReport::default() };
     let split = Finding::new(Code::StorageSplit, Object::Volume("media".into()));
-    let page = storage::page(&vec![("m1".into(), Ok(report))], &[], &[split]).0;
+    let page = storage::page(&vec![("m1".into(), Ok(report))], &[], &[split]).into_string();
     for text in ["Images use 1 GiB", "<code>shop-web</code>", "<small>shop_web.1</small>", "split: "] {
         assert!(page.contains(text), "{text}: {page}");
     }
@@ -231,7 +231,7 @@ fn requests_colour_a_stack_whose_tasks_run_and_warnings_are_not_red() {
         let warning = Finding::new(Code::StorageSplit, Object::Volume("media".into()));
         snapshot.findings.push(Finding { outcome: Outcome::Warning, ..warning });
         let cx = Context { snapshot: &snapshot, role: Role::Viewer, path: "/", loads: &ContainerLoads::new() };
-        without_marks(&shell(&cx, "", true, &stack::list::section(&cx)).0)
+        without_marks(&shell(&cx, "", true, &stack::list::section(&cx)).into_string())
     };
     for (status, millis, look, health) in
         [(200, 20, "run", "1 warning"), (200, 4000, "wait", "1 warning"), (500, 20, "bad", "1 problem")]

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::volumes::{activity, progress, standbys};
 use skep_proto::model::backup::BackupStatus;
 use skep_proto::model::finding::{Code, Finding, Object};
@@ -21,7 +21,7 @@ struct Row<'a> {
     stored: Option<&'a StoredVolume>,
 }
 
-pub fn section(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> Markup {
+pub fn section(reports: &Reports, copies: &[VolumeCopy], findings: &[Finding]) -> Html {
     let split: BTreeSet<&str> = findings
         .iter()
         .filter_map(|finding| match (&finding.code, &finding.object) {
@@ -73,7 +73,7 @@ fn has_failed(copy: &VolumeCopy) -> bool {
     copy.moving.is_none() && copy.recovery.is_none() && !(copy.move_error.is_empty() && copy.recovery_error.is_empty())
 }
 
-fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) -> Markup {
+fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) -> Html {
     let containers = stored.iter().flat_map(|volume| &volume.containers).map(|name| short(name));
     let mut users = Vec::from_iter(BTreeSet::from_iter(containers).into_iter().take(5));
     if users.is_empty() {
@@ -107,7 +107,7 @@ fn one(name: &str, node: &str, &Row { copy, stored }: &Row<'_>, is_split: bool) 
     }
 }
 
-fn backup(status: &BackupStatus) -> Markup {
+fn backup(status: &BackupStatus) -> Html {
     html! {
         @match &status.last { Some(last) => (when(last.at)), None => "none yet" }
         @if status.is_running { small { "running" (progress(status.progress)) } }

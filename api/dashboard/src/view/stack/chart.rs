@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::model::Timestamp;
 use skep_proto::model::history::{RequestSeries, StepLoad};
 use skep_proto::model::traffic::{BOUNDS, Counts};
@@ -22,7 +22,7 @@ const SLOWEST: u64 = BOUNDS[BOUNDS.len() - 1];
 /// Its class in the style sheet, and its values by the beginning of each step.
 type Line = (String, BTreeMap<u64, u64>);
 
-pub fn section(past: &Past) -> Markup {
+pub fn section(past: &Past) -> Html {
     let window = &past.window;
     let all = past.load.as_ref().map(|load| Vec::from_iter(&load.services)).unwrap_or_default();
     let mut services = all.clone();
@@ -52,7 +52,7 @@ pub fn section(past: &Past) -> Markup {
 }
 
 /// Of all routes of the stack together; nothing for a stack without requests.
-fn requests(past: &Past) -> Markup {
+fn requests(past: &Past) -> Html {
     let (window, mut sums) = (&past.window, RequestSeries::new());
     for (at, counts) in past.load.iter().flat_map(|load| load.requests.values()).flatten() {
         sums.entry(*at).or_default().add(counts);
@@ -85,7 +85,7 @@ fn percent(place: u64) -> String {
     format!("{}.{}%", place / 10, place % 10)
 }
 
-fn release_marks(past: &Past) -> Markup {
+fn release_marks(past: &Past) -> Html {
     let timed = past.revisions.iter().flatten().map(|revision| (revision, releases::time(revision).0));
     html! {
         svg.marks { @for (revision, at) in timed.filter(|(_, at)| past.window.contains(*at)) {
@@ -98,7 +98,7 @@ fn release_marks(past: &Past) -> Markup {
     }
 }
 
-fn failure_marks(past: &Past) -> Markup {
+fn failure_marks(past: &Past) -> Html {
     // The number and the last time of those that would cover each other.
     let mut places: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for failure in past.failures.iter().flat_map(|found| &found.failures) {
@@ -115,7 +115,7 @@ fn failure_marks(past: &Past) -> Markup {
     }
 }
 
-fn graph(window: &Window, name: &str, lines: &[Line], unit: fn(u64) -> String) -> Markup {
+fn graph(window: &Window, name: &str, lines: &[Line], unit: fn(u64) -> String) -> Html {
     let most = lines.iter().flat_map(|(_, series)| series.values()).copied().max();
     html! {
         div.lane {

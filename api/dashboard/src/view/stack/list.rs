@@ -1,6 +1,6 @@
 //! The stacks of the cluster, each with its release and its addresses.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_observe::overview::{Condition, ServiceOverview};
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::quantity::count;
@@ -11,7 +11,7 @@ use crate::view::{Context, class, when};
 const STACKS: usize = 30;
 const ADDRESSES: usize = 4;
 
-pub fn section(cx: &Context<'_>) -> Markup {
+pub fn section(cx: &Context<'_>) -> Html {
     let all = cx.overview().services.chunk_by(|a, b| a.stack() == b.stack());
     let mut stacks = Vec::from_iter(all.filter(|services| !services[0].stack().is_empty()));
     let worst = |services: &[ServiceOverview]| services.iter().map(|one| cx.condition(one)).min().unwrap_or_default();
@@ -37,7 +37,7 @@ pub fn section(cx: &Context<'_>) -> Markup {
     piece("stacks", &section)
 }
 
-fn release(cx: &Context<'_>, stack: &str) -> Markup {
+fn release(cx: &Context<'_>, stack: &str) -> Html {
     let Some((meta, release)) = cx.overview().releases.get(stack) else {
         return html! { span.quiet { "none recorded" } };
     };
@@ -48,7 +48,7 @@ fn release(cx: &Context<'_>, stack: &str) -> Markup {
 }
 
 /// Its routes as links, and its published ports.
-pub fn addresses(cx: &Context<'_>, services: &[&ServiceOverview]) -> Markup {
+pub fn addresses(cx: &Context<'_>, services: &[&ServiceOverview]) -> Html {
     let routes = cx.snapshot.routes.iter().filter(|route| services.iter().any(|one| one.name() == route.service));
     let routes = routes.map(|status| {
         let scheme = if status.certificate.is_some() { "https://" } else { "http://" };

@@ -10,7 +10,7 @@ mod window;
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::finding::{Finding, Object, Subject};
@@ -52,7 +52,7 @@ pub struct Logs {
     pub missing: Vec<MissingNode>,
 }
 
-pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
+pub fn page(cx: &Context<'_>, past: &Past) -> Html {
     let window = &past.window;
     let services = Vec::from_iter(cx.overview().services_of(&past.stack));
     let is_own = |finding: &&Finding| match &finding.subject {
@@ -95,7 +95,7 @@ pub fn page(cx: &Context<'_>, past: &Past) -> Markup {
 }
 
 /// A form of `POST /stacks/NAME/do`.
-fn form(stack: &str, verb: &str, fields: &Markup) -> Markup {
+fn form(stack: &str, verb: &str, fields: &Html) -> Html {
     html! { form.row method="post" action={ "/stacks/" (stack) "/do" } { input type="hidden" name="do" value=(verb); (fields) } }
 }
 
@@ -109,7 +109,7 @@ fn task_name(stack: &str, origin: &Origin) -> String {
     if origin.slot == 0 { service.to_owned() } else { format!("{service}.{}", origin.slot) }
 }
 
-fn missing(past: &Past) -> Markup {
+fn missing(past: &Past) -> Html {
     let of_failures = past.failures.iter().flat_map(|found| &found.missing);
     let all = of_failures.chain(past.load.iter().flat_map(|found| &found.missing));
     let all = all.chain(past.logs.iter().flat_map(|found| &found.missing));
@@ -120,7 +120,7 @@ fn missing(past: &Past) -> Markup {
     }
 }
 
-fn failures(past: &Past) -> Markup {
+fn failures(past: &Past) -> Html {
     // The first failure of each crash loop, the time of its last one, and how many followed.
     let mut kinds = BTreeMap::<_, (&Failure, Timestamp, u64)>::new();
     for failure in past.failures.iter().flat_map(|found| &found.failures) {
@@ -151,7 +151,7 @@ fn failures(past: &Past) -> Markup {
 }
 
 /// The last lines before the chosen time, with the releases and failures among them.
-fn logs(past: &Past) -> Markup {
+fn logs(past: &Past) -> Html {
     let (window, lines) = (&past.window, past.logs.as_ref().map_or(&[][..], |logs| &logs.lines));
     let first = lines.first().filter(|_| lines.len() >= LINES).map(|(_, line)| line.at / 1_000_000);
     let is_shown = |at: u64| (first.unwrap_or(window.since)..=window.logs_end()).contains(&at);

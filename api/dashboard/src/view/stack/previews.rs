@@ -1,13 +1,13 @@
 //! The previews of a project, on the page of its production.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::model::role::Role;
 use skep_stack::previews::{Listed, Phase};
 
 use super::{Past, form};
 use crate::view::{Context, clock};
 
-pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
+pub fn section(cx: &Context<'_>, past: &Past) -> Html {
     html! { div #previews { @match &past.previews {
         Err(error) => p.error { (error) },
         Ok(listing) if listing.previews.is_empty() && listing.settings.branches.is_empty() => {},
@@ -24,7 +24,7 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
     } } }
 }
 
-fn row(cx: &Context<'_>, project: &str, one: &Listed, has_password: bool) -> Markup {
+fn row(cx: &Context<'_>, project: &str, one: &Listed, has_password: bool) -> Html {
     let look = match one.phase {
         Phase::Starting => "busy",
         Phase::Running => "run",

@@ -1,6 +1,6 @@
 //! What a stack would lose, and the way to its standbys, backups and restores.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_backend::exposure::Exposure;
 use skep_proto::command_line::quote;
 use skep_proto::model::backup::BackupList;
@@ -14,7 +14,7 @@ use crate::view::{Context, clock, command, when};
 /// Backups on one page.
 const BACKUPS: usize = 200;
 
-pub fn section(cx: &Context<'_>, stack: &str) -> Markup {
+pub fn section(cx: &Context<'_>, stack: &str) -> Html {
     let (overview, now) = (cx.overview(), cx.overview().now);
     let exposure = overview.exposures.iter().find(|exposure| exposure.stack == stack);
     let exposure =
@@ -41,7 +41,7 @@ pub fn section(cx: &Context<'_>, stack: &str) -> Markup {
     }
 }
 
-fn last_job(cx: &Context<'_>, exposure: &Exposure) -> Markup {
+fn last_job(cx: &Context<'_>, exposure: &Exposure) -> Html {
     html! {
         @if let Some(last) = &exposure.points.history.last { p.quiet { "The last backup was made " (when(last.at)) "." } }
         @if let Some(job) = &exposure.points.job {
@@ -57,7 +57,7 @@ fn last_job(cx: &Context<'_>, exposure: &Exposure) -> Markup {
     }
 }
 
-fn buttons(exposure: &Exposure) -> Markup {
+fn buttons(exposure: &Exposure) -> Html {
     let stack = &exposure.stack;
     html! {
         @if exposure.protection().is_none() { (form(stack, "protect", &html! { button { "Protect" } })) }
@@ -69,7 +69,7 @@ fn buttons(exposure: &Exposure) -> Markup {
 }
 
 /// `list` has the recovery points of all stacks, oldest first.
-pub fn backups(stack: &str, list: &Result<BackupList, String>) -> Markup {
+pub fn backups(stack: &str, list: &Result<BackupList, String>) -> Html {
     let all = list.iter().flat_map(|list| list.backups.iter().rev()).filter_map(|one| Some((one, Summary::of(one)?)));
     let own = Vec::from_iter(all.filter(|(_, summary)| summary.stack == stack).take(BACKUPS));
     html! {

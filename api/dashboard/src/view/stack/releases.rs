@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_docker_json::as_json::AsJson;
 use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
@@ -30,7 +30,7 @@ pub fn title(revision: &Revision) -> String {
     format!("Release {}{}", revision.number, author.unwrap_or_default())
 }
 
-pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
+pub fn section(cx: &Context<'_>, past: &Past) -> Html {
     html! {
         section #releases {
             h2 { "Releases" }
@@ -43,7 +43,7 @@ pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
     }
 }
 
-fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Markup {
+fn one(cx: &Context<'_>, past: &Past, all: &[Revision], index: usize) -> Html {
     let (revision, is_last) = (&all[index], index + 1 == all.len());
     let is_current = is_last && !revision.is_partly_replaced;
     let look = if revision.failed {
@@ -87,7 +87,7 @@ fn rollback_command(stack: &str, number: u64) -> String {
     format!("skep stack rollback {} {number}", quote(stack))
 }
 
-fn changes(cx: &Context<'_>, stack: &str, before: &Revision, now: &Revision) -> Markup {
+fn changes(cx: &Context<'_>, stack: &str, before: &Revision, now: &Revision) -> Html {
     let (before, now) = (before.pinned().services, now.pinned().services);
     let names: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
     let changed = Vec::from_iter(names.into_iter().filter(|name| before.get(*name) != now.get(*name)));
@@ -108,7 +108,7 @@ fn changes(cx: &Context<'_>, stack: &str, before: &Revision, now: &Revision) -> 
 }
 
 /// The plan of a rollback, and only with it the button.
-pub fn rollback(stack: &str, number: u64, outcome: &Result<Outcome, String>) -> Markup {
+pub fn rollback(stack: &str, number: u64, outcome: &Result<Outcome, String>) -> Html {
     html! {
         h1 { "Roll " (stack) " back to release " (number) }
         form.apply method="post" action={ "/stacks/" (stack) "/rollback/" (number) } { section {

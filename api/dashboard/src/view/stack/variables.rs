@@ -1,6 +1,6 @@
 //! The variables of a stack. Only admins see this section.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skep_proto::command_line::quote;
 use skep_proto::model::role::Role;
 
@@ -8,7 +8,7 @@ use super::{Past, form};
 use crate::live::piece;
 use crate::view::{Context, command, concealed};
 
-pub fn section(cx: &Context<'_>, past: &Past) -> Markup {
+pub fn section(cx: &Context<'_>, past: &Past) -> Html {
     let list = html! {
         div #variable-list { @match &past.variables {
             Err(error) => p.error { (error) },
