@@ -30,5 +30,6 @@ pub fn parts(images: Arc<dyn PinImages>) -> StackParts {
             Arc::new(skep_kubernetes::Collector::default()),
         ],
         images,
+        migration: skep_upgrade::next,
     }
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Stored;
 use skep_proto::model::document::records::ApiSetting;
-use skep_proto::model::feature::{CLUSTER_VERSION, Feature};
 use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::version::{CLUSTER_VERSION, OLDEST_VERSION};
 use skep_proto::model::{
     Annotations, Availability, Cluster, Document, DocumentId, Meta, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
     NodeState, Timestamp,
@@ -83,8 +83,8 @@ impl Backup {
     pub async fn write(mut self, config: &Config, now: Timestamp) -> Result<Vec<Dropped>, ManagerError> {
         let disk = Arc::new(open(&config.dir)?);
         let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
-        // The planners begin before this node has described itself, and must keep to the rules of the backup.
-        let cluster_version = self.state.cluster_version().min(CLUSTER_VERSION);
+        // Until this node has described itself.
+        let cluster_version = self.state.cluster_version().unwrap_or_default().clamp(OLDEST_VERSION, CLUSTER_VERSION);
         let own = Node {
             id: config.node,
             meta: Meta::default(),
@@ -145,8 +145,7 @@ fn mark(state: &State, config: &Config) -> Vec<Vec<Change>> {
     let (id, path, content) = (DocumentId(config.node.0), restored_path(), ApiSetting {}.content());
     let earlier = state.restore_mark().map(|earlier| Change::delete(&**earlier));
     let new = Change::create(&Document { id, meta: Meta::default(), path, content });
-    let is_known = state.supports(Feature::Documents);
-    earlier.into_iter().chain([new]).filter(|_| is_known).map(|change| vec![change]).collect()
+    earlier.into_iter().chain([new]).map(|change| vec![change]).collect()
 }
 
 fn is_manager(node: &Node) -> bool {

@@ -19,6 +19,7 @@ use crate::raft::Raft;
 use crate::reconcile::{self, Planner, Runner, start_planners};
 use crate::stacks::StackParts;
 use crate::store::{Propose, Store};
+use crate::upgrade::Migration;
 
 pub struct Leader {
     pub store: Arc<Store>,
@@ -27,6 +28,7 @@ pub struct Leader {
     pub clocks: Clocks,
     pub control: Arc<Control>,
     pub stacks: StackParts,
+    pub migration: Arc<Migration>,
     pub grants: Arc<Grants>,
     pub workers: Workers,
     pub dispatcher: Arc<Dispatcher>,
@@ -41,11 +43,19 @@ impl Leader {
             let term = *tenure.borrow_and_update();
             let term_end = stop.child_token();
             let mut parts = JoinSet::new();
-            if let Some(term) = term {
-                tracing::info!(term, "this manager leads");
-                self.start(&mut parts, &term_end);
-            }
+            let lead = async {
+                if let Some(term) = term {
+                    tracing::info!(term, "this manager leads");
+                    self.grants.begin_term();
+                    self.migration.complete().await;
+                    self.start(&mut parts, &term_end);
+                }
+                std::future::pending().await
+            };
             let continues = tokio::select! {
+                // First, so that each term begins, however short it is.
+                biased;
+                continues = lead => continues,
                 () = stop.cancelled() => false,
                 changed = tenure.changed() => changed.is_ok(),
             };
@@ -58,7 +68,6 @@ impl Leader {
     }
 
     fn start(&self, parts: &mut JoinSet<()>, stop: &CancellationToken) {
-        self.grants.begin_term();
         let (mut term, grants) = (Term { leader: self, parts, stop }, Arc::clone(&self.grants));
         start_planners(&mut term, Arc::new(move |volume| grants.remaining(volume)), self.dispatcher.reports());
         term.run(crate::ca::rotation::Rotation);

@@ -16,6 +16,7 @@ pub mod reconcile;
 pub mod rpc;
 pub mod stacks;
 pub mod store;
+pub mod upgrade;
 
 pub use manager::{Config, Manager, ManagerDeps, ManagerError, NewCluster, Ways};
 pub use stacks::StackParts;

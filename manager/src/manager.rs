@@ -20,10 +20,10 @@ use skep_identity::Connector;
 use skep_io::task::erase;
 use skep_io::thread::Workers;
 use skep_proto::model::Clock;
-use skep_proto::model::feature::Feature;
+use skep_proto::model::version::OLDEST_VERSION;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +51,7 @@ use crate::rpc::server::{Listener, Server};
 use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
 use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
+use crate::upgrade::Migration;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
 const RAFT_THREADS: usize = 2;
@@ -198,7 +199,7 @@ impl Manager {
         let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
         let seal = lock.seal();
         let (replica, store) = Replica::new();
-        let links = Arc::new(RaftLinks(connector.clone()));
+        let links = Arc::new(RaftLinks { connector: connector.clone(), store: Arc::clone(&store) });
         let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
         let raft = Raft::start(raft, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
@@ -228,10 +229,21 @@ impl Manager {
         live.revoked().replace(store.view().removed_nodes());
         let events = Arc::new(EventLog::open(config.dir.join(EVENTS)).map_err(at)?);
         let grants = Arc::<Grants>::default();
-        let control = Arc::new(Control::new(Parts {
+        let migration = Arc::new(Migration {
             store: Arc::clone(&store),
             raft: raft.clone(),
             proposer: Arc::clone(&proposer),
+            clocks: clocks.clone(),
+            workers,
+            next_steps: stacks.migration,
+            done: SetOnce::new(),
+        });
+        parts.spawn(erase(Arc::clone(&migration).follow(stop.clone())));
+        let control = Arc::new(Control::new(Parts {
+            store: Arc::clone(&store),
+            raft: raft.clone(),
+            proposer: Arc::clone(&migration) as Arc<_>,
+            migration: Arc::clone(&migration),
             membership: Arc::clone(&membership),
             streams: Arc::new(streams.clone()),
             remote: remote(Arc::new(streams.clone())),
@@ -268,6 +280,7 @@ impl Manager {
             clocks,
             control: Arc::clone(&control),
             stacks,
+            migration,
             grants,
             workers,
             dispatcher: Arc::clone(&dispatcher),
@@ -293,7 +306,7 @@ impl Manager {
     async fn create_cluster(
         &self,
         config: &Config,
-        new: NewCluster,
+        mut new: NewCluster,
         proposer: &dyn Propose,
     ) -> Result<(), ManagerError> {
         if !self.raft.is_initialized().await? {
@@ -308,6 +321,8 @@ impl Manager {
         if self.store.view().cluster().is_some() {
             return Ok(());
         }
+        // Until the node has described itself.
+        new.node.description.cluster_version = OLDEST_VERSION;
         let records = vec![Change::create(&new.cluster), Change::create(&new.node)];
         match proposer.propose(Group::from(records)).await {
             Ok(Outcome::Applied { .. }) => Ok(()),
@@ -483,9 +498,7 @@ async fn apply_raft_settings(store: Arc<Store>, raft: Raft, stop: CancellationTo
     loop {
         if let Some(cluster) = state.cluster() {
             raft.retention().set(cluster.spec.snapshot_interval, cluster.spec.keep_old_snapshots);
-            // Managers of earlier releases expect the default heartbeats.
-            let ticks = Ticks { heartbeat: cluster.spec.heartbeat_tick, election: cluster.spec.election_tick };
-            raft.set_ticks(if !state.supports(Feature::SilentNodes) { Ticks::default() } else { ticks });
+            raft.set_ticks(Ticks { heartbeat: cluster.spec.heartbeat_tick, election: cluster.spec.election_tick });
         }
         state = tokio::select! {
             () = stop.cancelled() => return,

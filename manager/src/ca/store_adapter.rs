@@ -66,7 +66,7 @@ impl CaStore for StoreCa {
     async fn is_latest(&self, node: NodeId, not_after: Timestamp) -> Result<bool, CaStoreError> {
         let state = self.read().await?;
         let record = state.nodes().get(node).ok_or(CaStoreError::NotAMember { node })?;
-        // Earlier releases do not report their certificate; one that has a session has a valid one.
+        // A node may not have reported its certificate yet; one that has a session has a valid one.
         let reported = record.description.health.as_ref().map(|health| health.certificate_expires);
         Ok(reported.filter(|at| at.0 > 0).map_or(record.state != NodeState::Ready, |latest| not_after >= latest))
     }

@@ -33,11 +33,6 @@ impl Control {
     }
 
     pub(super) async fn create_config(&self, spec: ConfigSpec) -> Result<ConfigId, ControlError> {
-        // A client of 0.1.0 or 0.2.0 learns from the conflict that another apply came first.
-        let Annotations { name, labels } = &spec.annotations;
-        if labels.contains_key(REVISION_LABEL) && self.shown(&self.read().await?, name).await.is_ok() {
-            return Err(ControlError::NameConflict(format!("config {name} already exists")));
-        }
         let id = ConfigId::random(&mut rand::rng());
         self.change(admitted::create_config(id, spec)?).await?;
         Ok(id)

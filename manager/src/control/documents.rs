@@ -11,7 +11,7 @@ use crate::store::{Group, Outcome};
 
 impl Control {
     pub(super) async fn put_document(&self, document: Document) -> Result<Arc<Document>, ControlError> {
-        let change = admitted::put(&document, &self.parts.store.view())?;
+        let change = admitted::put(&document)?;
         match self.parts.proposer.propose(Group::of(change)).await.map_err(from_proposal)? {
             Outcome::Refused(refused) => Err(refusal::to_control_error(refused)),
             Outcome::Applied { version, .. } => {
@@ -27,7 +27,7 @@ impl Control {
     }
 
     pub(super) async fn remove_document(&self, id: DocumentId, at: Version) -> Result<(), ControlError> {
-        let change = admitted::remove(id, at, &self.parts.store.view())?;
+        let change = admitted::remove(id, at);
         self.change(change).await
     }
 }

@@ -74,6 +74,7 @@ use crate::leases::Grants;
 use crate::membership::Membership;
 use crate::raft::{Raft, RaftError};
 use crate::store::{Change, Group, Outcome, Propose, ProposeError, Refusal, State, Store};
+use crate::upgrade::Migration;
 
 pub use attachment_service::AttachmentService;
 pub use attachments::{AttachError, AttachRequest, Attachment};
@@ -101,6 +102,7 @@ pub struct Parts {
     pub store: Arc<Store>,
     pub raft: Raft,
     pub proposer: Arc<dyn Propose>,
+    pub migration: Arc<Migration>,
     pub membership: Arc<Membership>,
     pub streams: Arc<dyn EngineStreams>,
     pub remote: Arc<dyn RemoteImages>,
@@ -197,6 +199,7 @@ impl Control {
             RaftError::Timeout(_) => ControlError::Timeout,
             _ => ControlError::NoLeader,
         })?;
+        self.parts.migration.wait().await.map_err(from_proposal)?;
         *self.confirmed() = Some(began);
         Ok(self.local_state())
     }

@@ -16,7 +16,6 @@ use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,
     SavedBackup, StateBackupRequest, repository_of,
 };
-use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::{Confidential, Removal};
@@ -101,8 +100,7 @@ impl Protect for Control {
         }
         let access = repository(&state, volume, target)?;
         self.check_not_part(&access, id).await?;
-        let all_nodes_lock = state.nodes().values().all(|node| node.supports(Feature::CheckedBackups));
-        let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume), all_nodes_lock };
+        let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume) };
         self.parts.repositories.remove(&access, removal).await.map_err(ControlError::FailedPrecondition)?;
         self.forget_backup(id).await
     }

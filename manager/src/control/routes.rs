@@ -6,7 +6,6 @@ use skep_backend::gateway::Routes;
 use skep_core::gateway;
 use skep_proto::model::certificate::Renewal;
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{GatewaySettings, RouteStatus};
 use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, canary};
@@ -35,9 +34,6 @@ impl Routes for Control {
 
     async fn renew_certificates(&self, Renewal { mut hosts, revoke }: Renewal) -> Result<Vec<String>, ControlError> {
         let state = self.read().await?;
-        if revoke && !state.supports(Feature::Revocations) {
-            return Err(ControlError::FailedPrecondition("upgrade all managers before you revoke certificates".into()));
-        }
         if hosts.is_empty() {
             let records = state.documents().named_with_prefix(Kind::Certificate.resource());
             hosts.extend(records.map(|record| record.name().to_owned()));

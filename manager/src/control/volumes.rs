@@ -9,7 +9,6 @@ use skep_core::orchestrator::departure;
 use skep_core::volumes::moves::request::MoveError;
 use skep_core::volumes::protection::last_round;
 use skep_core::volumes::{choice, moves};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MoveRequest, MoveRoute};
 use skep_proto::model::volume::VolumeChoice;
 use skep_rpc::volumes::volumes_server::{Volumes, VolumesServer};
@@ -123,9 +122,6 @@ impl Volumes for VolumeService {
 
     async fn depart(&self, request: Request<DepartRequest>) -> Result<Response<DepartResponse>, Status> {
         let (state, node) = (self.0.parts.store.view(), caller(&request)?);
-        if !state.supports(Feature::StackProtection) {
-            return Err(Status::failed_precondition("a manager runs an earlier release"));
-        }
         let node = state.nodes().get(node).ok_or_else(|| Status::not_found("the cluster does not know this node"))?;
         let volumes =
             state.volumes().values().filter(|record| record.owner == node.id && last_round::is_pending(&state, record));

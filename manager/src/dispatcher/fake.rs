@@ -9,7 +9,6 @@ use std::time::Duration;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::network::NetworkSpec;
 use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, VirtualIp};
 use skep_proto::model::session::{
@@ -17,6 +16,7 @@ use skep_proto::model::session::{
 };
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::NetworkAttachment;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::*;
 use skep_wire::convert::Assembler;
 use skep_wire::session as wire;
@@ -57,9 +57,6 @@ impl ClusterView for FakeView {
     }
     fn cluster(&self) -> Option<Arc<Cluster>> {
         self.cluster.clone()
-    }
-    fn supports(&self, _: Feature) -> bool {
-        true
     }
     fn awaits_nodes(&self) -> bool {
         self.is_restored
@@ -412,7 +409,12 @@ pub(crate) fn address(id: u128) -> IpAddr {
 }
 
 pub(crate) fn description(id: u128) -> NodeDescription {
-    NodeDescription { hostname: format!("n{id}"), data_path: vec![address(id)], ..NodeDescription::default() }
+    NodeDescription {
+        hostname: format!("n{id}"),
+        data_path: vec![address(id)],
+        cluster_version: CLUSTER_VERSION,
+        ..NodeDescription::default()
+    }
 }
 
 pub(crate) fn network(id: u128) -> Network {

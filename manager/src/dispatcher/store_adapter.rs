@@ -5,9 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use skep_core::volumes::orders;
 use skep_proto::model::document::Kind as DocumentKind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::data;
-use skep_proto::model::{Document, DocumentId, NetworkId, NodeId, ServiceId, VolumeId};
+use skep_proto::model::version::CLUSTER_VERSION;
+use skep_proto::model::{Document, DocumentId, NetworkId, NodeDescription, NodeId, ServiceId, VolumeId};
 
 use super::store_api::{
     Changes, ClusterStore, ClusterView, ClusterWatch, NodeChange, StatusUpdate, Touched, TouchedTask,
@@ -61,53 +61,8 @@ impl ClusterStore for StoreAdapter {
             let state = self.store.view();
             let Some(node) = state.nodes().get(change.node).cloned() else { return Ok(()) };
             let mut changed = change.applied_to(&node);
-            if !state.supports(Feature::Volumes) {
-                (changed.description.health, changed.description.empty_volumes) = (None, Vec::new());
-            }
-            if !state.supports(Feature::Moves) {
-                changed.description.transfers.clear();
-            }
-            if !state.supports(Feature::Protection) {
-                changed.description.volume_epochs.clear();
-            }
-            if !state.supports(Feature::Gateway) {
-                changed.description.gateway_error.clear();
-            }
-            if !state.supports(Feature::Stacks) {
-                changed.description.listeners.clear();
-            }
-            if !state.supports(Feature::StackProtection) {
-                changed.description.departure = None;
-            }
-            if !state.supports(Feature::BackupWarnings) {
-                let backups = changed.description.transfers.iter_mut().filter_map(|report| report.backup.as_mut());
-                backups.for_each(|backup| backup.warning.clear());
-            }
-            if !state.supports(Feature::MeasuredLoss) {
-                changed.description.transfers.iter_mut().for_each(|report| report.lag = None);
-            }
-            if !state.supports(Feature::Reboots) {
-                for copy in changed.description.transfers.iter_mut().filter_map(|report| report.copy.as_mut()) {
-                    (copy.missing, copy.contact) = (Vec::new(), None);
-                }
-            }
-            if !state.supports(Feature::VerifiedCopies) {
-                changed.description.transfers.iter_mut().for_each(|report| report.check = None);
-            }
-            if !state.supports(Feature::Boots) {
-                changed.description.boot = 0;
-            }
-            if !state.supports(Feature::Lineages) {
-                changed.description.volume_labels.clear();
-            }
-            if let Some(health) = changed.description.health.as_mut().filter(|_| !state.supports(Feature::SilentNodes))
-            {
-                (health.unready, health.host_answers) = (Vec::new(), false);
-            }
-            if !state.supports(Feature::PathProbes)
-                && let Some(health) = &mut changed.description.health
-            {
-                health.problems.retain(|problem| problem.peers.is_empty());
+            if state.cluster_version().is_some_and(|version| version < CLUSTER_VERSION) {
+                drop_what_is_new(&mut changed.description);
             }
             if changed == *node {
                 return Ok(());
@@ -119,6 +74,13 @@ impl ClusterStore for StoreAdapter {
             }
         }
         Err(ProposeError::Refused("the node's record changes too often".into()))
+    }
+}
+
+/// Removes what a manager of the previous cluster version would drop. This is all that the present version has added.
+fn drop_what_is_new(description: &mut NodeDescription) {
+    for report in &mut description.transfers {
+        report.check = None;
     }
 }
 

@@ -1,16 +1,13 @@
 //! Decides whether a node may become a manager. Pure.
 //!
-//! The cluster version is the lowest one among the managers. It must never fall: the log already has entries that an
-//! earlier release cannot read, and stored applies and the records of volumes would no longer be acted on.
+//! The cluster version is the lowest one among the managers. It must never fall: the state already has fields that
+//! the previous release would drop.
 
 use skep_proto::model::Node;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::version::CLUSTER_VERSION;
 
 use crate::store::{Change, Group, State};
-
-/// The latest cluster version of releases up to 0.2.0, which join as managers before they describe themselves.
-const UNDESCRIBED_VERSION: u32 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -19,11 +16,8 @@ pub enum Refusal {
          it before it becomes a manager"
     )]
     EarlierRelease { name: String, supported: u32, needed: u32 },
-    #[error(
-        "this node has not reported its release, and a manager needs cluster version {needed}: upgrade it if it runs \
-         0.2.0 or earlier, and try again"
-    )]
-    UnknownRelease { needed: u32 },
+    #[error("this node has not reported its release yet: see its daemon's log, and try again")]
+    UnknownRelease,
 }
 
 /// Whether the node's agent has reported its description.
@@ -34,10 +28,11 @@ pub fn is_described(node: &Node) -> bool {
 /// # Errors
 /// When `node` would lower the cluster version as a manager.
 pub fn check(state: &State, node: &Node) -> Result<(), Refusal> {
-    let (supported, needed) = (node.description.cluster_version, state.cluster_version());
     if !is_described(node) {
-        return if needed > UNDESCRIBED_VERSION { Err(Refusal::UnknownRelease { needed }) } else { Ok(()) };
+        return Err(Refusal::UnknownRelease);
     }
+    let supported = node.description.cluster_version;
+    let needed = state.cluster_version().unwrap_or_default();
     if supported < needed {
         return Err(Refusal::EarlierRelease { name: node.description.hostname.clone(), supported, needed });
     }
@@ -90,28 +85,26 @@ mod tests {
 
     #[test]
     fn a_node_that_would_lower_the_cluster_version_is_refused() {
-        let (mut world, _) = cluster(5);
-        let earlier = Refusal::EarlierRelease { name: "n1".into(), supported: 3, needed: 5 };
-        assert_eq!(admission(&mut world, "n1", 3), Err(earlier));
-        assert_eq!(admission(&mut world, "", 0), Err(Refusal::UnknownRelease { needed: 5 }));
-        assert!(admission(&mut world, "n2", 5).is_ok());
+        let (mut world, _) = cluster(18);
+        let earlier = Refusal::EarlierRelease { name: "n1".into(), supported: 17, needed: 18 };
+        assert_eq!(admission(&mut world, "n1", 17), Err(earlier));
+        assert_eq!(admission(&mut world, "", 0), Err(Refusal::UnknownRelease));
+        assert!(admission(&mut world, "n2", 18).is_ok());
     }
 
     #[test]
     fn the_earlier_release_is_admitted_while_a_manager_runs_it() {
-        let (mut world, _) = cluster(3);
-        for (name, version) in [("n1", 3), ("", 0)] {
-            let group = admission(&mut world, name, version).unwrap();
-            assert!(matches!(world.propose(vec![group])[..], [Outcome::Applied { .. }]));
-        }
+        let (mut world, _) = cluster(17);
+        let group = admission(&mut world, "n1", 17).unwrap();
+        assert!(matches!(world.propose(vec![group])[..], [Outcome::Applied { .. }]));
     }
 
     #[test]
     fn an_admission_fails_if_the_version_has_risen_since() {
-        let (mut world, manager) = cluster(3);
-        let group = admission(&mut world, "n1", 3).unwrap();
-        world.update_node(manager, |node| node.description.cluster_version = 5);
+        let (mut world, manager) = cluster(17);
+        let group = admission(&mut world, "n1", 17).unwrap();
+        world.update_node(manager, |node| node.description.cluster_version = 18);
         assert!(matches!(world.propose(vec![group])[..], [Outcome::Refused(_)]));
-        assert_eq!(world.view().cluster_version(), 5);
+        assert_eq!(world.view().cluster_version(), Some(18));
     }
 }

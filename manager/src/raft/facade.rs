@@ -462,6 +462,11 @@ impl Raft {
         self.shared.raft.trigger().snapshot().await.map_err(stopped)
     }
 
+    /// The index of the last entry in the latest snapshot, or 0.
+    pub fn snapshot_index(&self) -> u64 {
+        self.shared.snapshots.current().and_then(|(meta, _)| meta.last_log_id).map_or(0, |id| id.index)
+    }
+
     /// Stops the member. It no longer votes, writes or answers. Everything acknowledged is on disk.
     pub async fn shutdown(&self) {
         self.stop.cancel();

@@ -38,6 +38,7 @@ const SURVEY_PAUSE: u32 = 10;
 pub struct StackParts {
     pub planners: Vec<Arc<dyn StackPlanner>>,
     pub images: Arc<dyn PinImages>,
+    pub migration: crate::upgrade::NextSteps,
 }
 
 /// Changes the cluster.

@@ -17,6 +17,8 @@ use crate::raft::machine::{Halt, Machine, SnapshotSource};
 pub struct Replica {
     state: State,
     touched: Touched,
+    /// The index of an entry that has raised the cluster version, until it is published.
+    version_risen_at: Option<u64>,
     store: Arc<Store>,
 }
 
@@ -33,7 +35,11 @@ impl Machine for Replica {
     fn apply(&mut self, index: u64, payload: &[u8]) -> Result<Bytes, Halt> {
         let entry = Entry::decode(payload).map_err(|error| Halt(error.to_string()))?;
         self.touched.index = index;
+        let version = self.state.cluster_version();
         let outcomes = self.state.apply(index, &entry, &mut self.touched);
+        if version.is_some() && self.state.cluster_version() > version {
+            self.version_risen_at = Some(index);
+        }
         let reply =
             postcard::to_vec(&outcomes).expect("writing to memory cannot fail and every type has a known length");
         Ok(reply.into())
@@ -42,6 +48,9 @@ impl Machine for Replica {
     fn publish(&mut self) {
         let touched = std::mem::take(&mut self.touched);
         self.store.publish(self.state.clone(), Some(touched));
+        if let Some(index) = self.version_risen_at.take() {
+            self.store.publish_version_rise(index);
+        }
     }
 
     fn snapshot(&self) -> Box<dyn SnapshotSource> {

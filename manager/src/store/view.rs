@@ -17,11 +17,17 @@ pub struct Store {
     current: ArcSwap<State>,
     ring: Mutex<Ring>,
     index: watch::Sender<u64>,
+    version_risen_at: watch::Sender<u64>,
 }
 
 impl Default for Store {
     fn default() -> Self {
-        Self { current: ArcSwap::default(), ring: Mutex::new(Ring::new(RING)), index: watch::Sender::new(0) }
+        Self {
+            current: ArcSwap::default(),
+            ring: Mutex::new(Ring::new(RING)),
+            index: watch::Sender::new(0),
+            version_risen_at: watch::Sender::new(0),
+        }
     }
 }
 
@@ -39,6 +45,15 @@ impl Store {
         ring.hold(view.index());
         let watch = Watch { store: Arc::clone(self), seen: view.index(), published };
         (view, watch)
+    }
+
+    /// The index of the last entry since the start that has raised the cluster version, or 0.
+    pub fn version_rises(&self) -> watch::Receiver<u64> {
+        self.version_risen_at.subscribe()
+    }
+
+    pub(super) fn publish_version_rise(&self, index: u64) {
+        self.version_risen_at.send_replace(index);
     }
 
     /// Publishes a version. `touched` are all changes since the last one; `None` after a restore, when everything may

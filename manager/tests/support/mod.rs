@@ -32,6 +32,10 @@ impl Connector for Plain {
         let failed = |reason: String| ConnectError { id, address: peer.address.clone(), reason };
         Ok(endpoint(format!("http://{}", peer.address)).map_err(|e| failed(e.to_string()))?.connect_lazy())
     }
+
+    fn was_outdated(&self, _: RaftId) -> bool {
+        false
+    }
 }
 
 /// One running manager.

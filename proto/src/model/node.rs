@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 
 use super::doctor::{Check, Outcome};
-use super::feature::Feature;
 use super::task::Platform;
 use super::transfer::TransferReport;
 use super::volume::MAX_REPORTED;
@@ -239,10 +238,6 @@ impl NodeProblem {
 }
 
 impl Node {
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.description.cluster_version)
-    }
-
     /// Whether its machine is shutting down, or has done so in order.
     pub fn is_shutting_down(&self) -> bool {
         self.description.departure == Some(Departure::Shutdown)

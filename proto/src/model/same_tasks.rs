@@ -3,25 +3,38 @@
 use std::borrow::Cow;
 
 use super::container::VolumeOptions;
-use super::feature::Feature;
 use super::service::{PublishMode, host_ports};
 use super::{ServiceSpec, protection};
 
-/// All managers must decide alike, so each exception applies only once the cluster `supports` it. `is_open` says
-/// whether a network of the spec is one of the cluster that is not internal.
-pub fn keeps_tasks(
-    old: &ServiceSpec,
-    new: &ServiceSpec,
-    supports: impl Fn(Feature) -> bool,
-    is_open: impl Fn(&str) -> bool,
-) -> bool {
-    let [old, new] = &[old, new]
-        .map(|spec| if supports(Feature::MountOrder) { with_sorted_mounts(spec) } else { Cow::Borrowed(spec) });
-    let same = if supports(Feature::Documents) { same_tasks_apart_from_names } else { same_tasks };
-    let needs_link =
-        |spec: &ServiceSpec| uses_mesh_alone(spec, supports(Feature::Gateway) && spec.has_routes(), &is_open);
-    (same(old, new) || (supports(Feature::Protection) && same_tasks_apart_from_protection(old, new, same)))
-        && (!supports(Feature::MeshLink) || needs_link(old) == needs_link(new))
+/// What counts when two specs are compared. Entries of earlier cluster versions are replayed with less of it.
+#[derive(Debug, Clone, Copy)]
+pub struct Comparison {
+    pub ignores_aliases: bool,
+    pub compares_mesh_link: bool,
+    pub ignores_protection: bool,
+    pub routes_need_link: bool,
+    pub ignores_mount_order: bool,
+}
+
+impl Comparison {
+    pub const CURRENT: Self = Self {
+        ignores_aliases: true,
+        compares_mesh_link: true,
+        ignores_protection: true,
+        routes_need_link: true,
+        ignores_mount_order: true,
+    };
+
+    /// `is_open` says whether a network of the spec is one of the cluster that is not internal.
+    pub fn keeps_tasks(self, old: &ServiceSpec, new: &ServiceSpec, is_open: impl Fn(&str) -> bool) -> bool {
+        let [old, new] = &[old, new]
+            .map(|spec| if self.ignores_mount_order { with_sorted_mounts(spec) } else { Cow::Borrowed(spec) });
+        let same = if self.ignores_aliases { same_tasks_apart_from_names } else { same_tasks };
+        let needs_link =
+            |spec: &ServiceSpec| uses_mesh_alone(spec, self.routes_need_link && spec.has_routes(), &is_open);
+        (same(old, new) || (self.ignores_protection && same_tasks_apart_from_protection(old, new, same)))
+            && (!self.compares_mesh_link || needs_link(old) == needs_link(new))
+    }
 }
 
 /// Docker's client sorts the mounts in each update. A node mounts them by the depth of their targets anyway.
@@ -55,8 +68,8 @@ fn uses_mesh_alone(spec: &ServiceSpec, is_routed: bool, is_open: impl Fn(&str) -
     (is_published || is_routed) && !spec.task.networks.iter().any(|network| decides(&network.target))
 }
 
-/// The same from `Feature::Documents` on. Names on networks are those of the service, so tasks stay when it gets
-/// another one, as from a Kubernetes Service that selects running pods.
+/// Names on networks are those of the service, so tasks stay when it gets another one, as from a Kubernetes Service
+/// that selects running pods.
 fn same_tasks_apart_from_names(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     if same_tasks(old, new) {
         return true;
@@ -86,8 +99,8 @@ fn without_protection(spec: &ServiceSpec) -> Cow<'_, ServiceSpec> {
     Cow::Owned(spec)
 }
 
-/// From `Feature::Protection` on, tasks also stay if they are the `same` without the labels for the protection
-/// of volumes. A mount has no options before it gets its first label.
+/// Tasks also stay if they are the `same` without the labels for the protection of volumes. A mount has no options
+/// before it gets its first label.
 fn same_tasks_apart_from_protection(
     old: &ServiceSpec,
     new: &ServiceSpec,

@@ -68,17 +68,6 @@ impl ServiceSpec {
     pub fn is_exposed(&self) -> bool {
         self.ports().next().is_some() || self.has_routes()
     }
-
-    /// What it has that a node below cluster version 11 would misread, in words for the user.
-    pub fn compose_feature(&self) -> Option<&'static str> {
-        let features = [
-            (self.ports().any(|port| port.address.is_some()), "a port on one address"),
-            (self.task.shared_network().is_some(), "the network of another service"),
-            (self.task.has_fixed_address(), "a fixed address"),
-            (self.task.containers.iter().any(|one| one.host_options.is_some()), "settings of a plain container"),
-        ];
-        features.into_iter().find_map(|(is_used, words)| is_used.then_some(words))
-    }
 }
 
 /// The number of a service's tasks, and whether they run to completion.

@@ -22,10 +22,10 @@ use skep_agent::state;
 use skep_agent::{Agent, AgentDeps};
 use skep_identity::{Connector, JoinRequest, JoinToken, LiveIdentity, NodeKey, Revoked};
 use skep_proto::model::doctor::Report;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::load::{LoadPoint, LoadReport};
 use skep_proto::model::node::WireGuard;
 use skep_proto::model::task::Platform;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::view::NetworkView;
 use skep_proto::model::{Availability, NodeDescription};
 use tokio::sync::watch;
@@ -151,7 +151,7 @@ fn description(name: &str, address: Ipv4Addr, id: u128) -> NodeDescription {
         data_path: vec![address.into()],
         wireguard: Some(WireGuard { port: 51820, key, next: None }),
         ipv4_only: true,
-        cluster_version: Feature::PodDetails.version(),
+        cluster_version: CLUSTER_VERSION,
         ..NodeDescription::default()
     }
 }

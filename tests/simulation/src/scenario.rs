@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use skep_proto::model::feature::CLUSTER_VERSION;
+use skep_proto::model::version::{CLUSTER_VERSION, OLDEST_VERSION};
 
 use crate::faults::Fault;
 use crate::faults::accidents::Accident;
@@ -93,7 +93,7 @@ impl Scenario {
         let faults: Vec<Kind> = faults.copied().map(Kind::Fault).collect();
         let work = Operation::value_variants().iter().filter(|kind| kind.is_essential() || rng.random_ratio(1, 2));
         let work: Vec<Kind> = work.copied().map(Kind::Operation).collect();
-        let version = if rng.random_ratio(1, 4) { rng.random_range(1..CLUSTER_VERSION) } else { CLUSTER_VERSION };
+        let version = if rng.random_ratio(1, 4) { OLDEST_VERSION } else { CLUSTER_VERSION };
         let upgrades = if version < CLUSTER_VERSION { managers + workers + SPARES } else { 0 };
         let (hardships, accidents) = (draw_hardships(rng), draw_accidents(rng));
         let usual = Operation::value_variants().iter().filter(|kind| kind.is_essential());

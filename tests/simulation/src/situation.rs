@@ -114,7 +114,7 @@ impl Situation {
         let rotates = |state: &State| state.cluster().is_some_and(|cluster| cluster.rotation.is_some());
         found.extend((rotates(before) && !rotates(after)).then_some(Self::RootRotated));
         found.extend(
-            (before.cluster_version() > 0 && before.cluster_version() < after.cluster_version())
+            (before.cluster_version().is_some() && before.cluster_version() < after.cluster_version())
                 .then_some(Self::NewClusterVersion),
         );
         let waits = |state: &State| {

@@ -25,5 +25,4 @@ mod spec;
 pub mod steps;
 #[cfg(test)]
 mod tests;
-mod versions;
 mod workloads;

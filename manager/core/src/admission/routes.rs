@@ -12,7 +12,6 @@ use sha2::{Digest, Sha256};
 use skep_cluster::ControlError;
 use skep_proto::labels::{DOCUMENT_LABEL, STACK_LABEL};
 use skep_proto::model::document::{Kind, Stored};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::route::closed::ClosedRoute;
 use skep_proto::model::route::{Route, RouteAddress};
 use skep_proto::model::{Document, DocumentId, Meta, Service, ServiceSpec};
@@ -34,9 +33,6 @@ pub fn rivals<'a>(spec: &ServiceSpec, state: &'a State) -> Vec<&'a Service> {
 
 /// Returns the changes to closed paths that accompany the removal of a service.
 pub fn close_guarded(service: &Service, state: &State) -> Vec<Change> {
-    if !state.supports(Feature::Stacks) {
-        return Vec::new();
-    }
     let (routes, labels) = (service.spec.routing(), &service.spec.annotations.labels);
     let close = |address: RouteAddress| {
         let (id, stack) = (id_of(&address.to_string()), labels.get(STACK_LABEL).cloned().unwrap_or_default());

@@ -8,7 +8,6 @@ use skep_cluster::ControlError;
 use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::{DOCUMENT_LABEL, RUN_OF_LABEL, STACK_LABEL};
 use skep_proto::model::extensions::{Extensions, remove_marks};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::{POD_NETWORK, dns_label};
 use skep_proto::model::kube::pod_security::Policy;
 use skep_proto::model::pre_deploy::PreDeployRun;
@@ -18,7 +17,7 @@ use skep_proto::model::task_network::{IPV4_OPTION, IPV6_OPTION};
 use skep_proto::model::{Dialect, Meta, Service, ServiceId, ServiceSpec, autoscale};
 use skep_proto::settings::{self, mistakes};
 
-use super::{addresses, lookup, networks, ports, routes, spec, versions, workloads};
+use super::{addresses, lookup, networks, ports, routes, spec, workloads};
 use crate::orchestrator::clearance::{self, Cause};
 use crate::store::{Change, Group, State};
 
@@ -189,7 +188,6 @@ fn admit(spec: &mut ServiceSpec, old: Option<&ServiceSpec>, cause: Cause, state:
     let invalid = |text: &str| Err(ControlError::InvalidArgument(text.into()));
     remove_marks(spec);
     spec.task.restarts_in_place &= spec.task.can_restart_in_place() && !spec.mode.is_job();
-    versions::store_order_for_all(spec, state);
     spec::check(spec)?;
     if old.is_some_and(|old| old.annotations.name != spec.annotations.name) {
         return invalid("renaming services is not supported");
@@ -198,7 +196,6 @@ fn admit(spec: &mut ServiceSpec, old: Option<&ServiceSpec>, cause: Cause, state:
         return invalid("service mode change is not allowed");
     }
     resolve_networks(spec, state)?;
-    versions::check(spec, old, state)?;
     addresses::check(spec, old, state)?;
     ports::check(spec, old, cause, state)?;
     spec::files::check(spec, state)?;
@@ -260,7 +257,6 @@ fn resolve_networks(spec: &mut ServiceSpec, state: &State) -> Result<(), Control
         }
     }
     let is_relayed = spec.task.has_host_relay()
-        && state.supports(Feature::HostRelays)
         && networks::find(state, POD_NETWORK).is_ok_and(|network| seen.contains(&network.id.to_string()));
     if seen.contains("host") && seen.len() > 1 && !is_relayed {
         return Err(ControlError::InvalidArgument("a task on the host's network has no other network".into()));

@@ -52,12 +52,12 @@ fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, Contro
         Step::RemoveConfig(id) => Change::delete(&*lookup::find(state.configs(), "config", &id.to_string(), |_| true)?),
         Step::RemoveDocument(id, at) => {
             check_version(id, at, state)?;
-            documents::remove(id, at, state)?
+            documents::remove(id, at)
         }
         Step::Put(draft) => {
             let document = draft.with_id(rng);
             check_version(document.id, document.meta.version, state)?;
-            documents::put(&document, state)?
+            documents::put(&document)?
         }
     }))
 }

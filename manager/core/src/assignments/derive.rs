@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skep_proto::model::awaited_ports::AwaitedPorts;
 use skep_proto::model::compose::ComposeService;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::pre_deploy;
 use skep_proto::model::service::UpdateState;
@@ -298,7 +297,7 @@ pub fn overlay(network: &Network, data_path_port: u16) -> Option<OverlayNetwork>
 pub fn peer(node: &Node) -> Option<Peer> {
     let data_path = node.description.data_path.clone();
     let (wireguard, ipv4_only) = (node.description.wireguard.clone(), node.description.ipv4_only);
-    let serves_api = node.manager.is_some() && node.state != NodeState::Down && node.supports(Feature::PodDetails);
+    let serves_api = node.manager.is_some() && node.state != NodeState::Down;
     let peer = Peer {
         node: node.id,
         index: node.index,

@@ -6,7 +6,6 @@ mod view;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::session::{AssignedSpec, FileContent, FileId, SpecKey};
 use skep_proto::model::status::Reason;
@@ -46,8 +45,6 @@ pub trait ClusterView: Send + Sync {
     /// Raft index of the last applied entry.
     fn index(&self) -> u64;
     fn cluster(&self) -> Option<Arc<Cluster>>;
-    /// Whether all managers support the feature.
-    fn supports(&self, feature: Feature) -> bool;
     fn node(&self, id: NodeId) -> Option<Arc<Node>>;
     fn nodes(&self) -> Vec<Arc<Node>>;
     fn node_count(&self) -> usize;

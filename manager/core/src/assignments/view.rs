@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::Kind as DocumentKind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{NodeGateway, RoutedService};
 use skep_proto::model::registry_auth::Logins;
 use skep_proto::model::secret::SecretData;
@@ -29,10 +28,6 @@ impl ClusterView for State {
 
     fn cluster(&self) -> Option<Arc<Cluster>> {
         Self::cluster(self).cloned()
-    }
-
-    fn supports(&self, feature: Feature) -> bool {
-        Self::supports(self, feature)
     }
 
     fn awaits_nodes(&self) -> bool {

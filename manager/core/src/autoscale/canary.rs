@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use skep_proto::model::canary::{Canary, CanaryRules, share};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{Decision, FailureAction, PreviousSpec};
 use skep_proto::model::traffic::Tally;
 use skep_proto::model::{Service, ServiceMode, ServiceSpec, TaskState, Timestamp};
@@ -38,7 +37,7 @@ pub fn on_update(service: &mut Service, spec: &ServiceSpec, is_rollback: bool, s
     let undoes_failures = service.spec.update.as_ref().is_some_and(|u| u.failure_action == FailureAction::Rollback);
     // The target of a rollback stays the spec that has proved itself.
     let is_unproved = share(service).is_some()
-        || (state.supports(Feature::Compose) && clearance::is_held(state, service))
+        || clearance::is_held(state, service)
         || earlier.is_some_and(|earlier| earlier > present && (rules.is_some() || (undoes_failures && present == 0)));
     if is_rollback {
         // A rollback keeps the canary only if it restores the stable spec, because only that spec has tasks that can

@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use skep_proto::model::autoscale::{self, Autoscale};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, ServiceId, ServiceMode, TaskState, Timestamp};
 
@@ -94,14 +93,14 @@ impl Planner for Autoscaler {
         if !is_updating(&id) {
             self.watches.retain(|id, watch| watch.is_needed(env.now) || is_updating(id));
         }
-        let found = state.services().get(id).filter(|s| is_watched(s) && state.supports(Feature::Gateway));
+        let found = state.services().get(id).filter(|s| is_watched(s));
         let Some((service, reference)) = found.zip(state.services().reference(id)) else {
             self.histories.remove(&id);
             return Plan::default();
         };
         let (measurements, nothing, now) = (self.reports.measurements(), Measured::default(), env.now);
         let input = Input { state, reference, service, measured: measurements.of(id).unwrap_or(&nothing), now };
-        let is_judged = answers::is_watched(service) && state.supports(Feature::JudgedAnswers);
+        let is_judged = answers::is_watched(service);
         if is_judged {
             let mut watch = self.watches.remove(&id);
             let judged = answers::judge(&input, &mut watch);

@@ -1,7 +1,6 @@
 //! Checks the settings for DNS-01.
 
 use skep_proto::model::dns_provider::{DnsProvider, is_name};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::DnsSettings;
 
 use super::secrets;
@@ -14,9 +13,6 @@ const MAX_WAIT_SECONDS: u32 = 3600;
 /// # Errors
 /// [`GatewayError`].
 pub fn check(dns: &DnsSettings, state: &State) -> Result<(), GatewayError> {
-    if !state.supports(Feature::RouteFilters) {
-        return Err(GatewayError::DnsUnsupported);
-    }
     let provider = DnsProvider::parse(&dns.provider)?;
     if !(1..=MAX_ZONES).contains(&dns.zones.len()) || !dns.zones.iter().all(|zone| is_name(zone)) {
         return Err(GatewayError::DnsZones);

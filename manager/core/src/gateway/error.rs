@@ -20,17 +20,6 @@ pub enum GatewayError {
     Constraint(#[from] ParseConstraintError),
     #[error(transparent)]
     Provider(#[from] DnsProviderError),
-    #[error("a manager runs a release without routes, autoscaling and canaries: upgrade all managers first")]
-    RoutesUnsupported,
-    #[error("a manager runs a release in which services cannot sleep together: upgrade it first")]
-    TogetherUnsupported,
-    #[error("a manager runs a release without a base domain: upgrade it first")]
-    DomainUnsupported,
-    #[error(
-        "the route {route} has an option or a wildcard certificate that the release on node {node} lacks: upgrade \
-         the node first"
-    )]
-    FiltersUnsupported { route: String, node: String },
     #[error("routes need the routing mesh, whose ingress network was removed: create one")]
     NoIngress,
     #[error("{}", explain_missing_dns(.host))]
@@ -51,16 +40,12 @@ pub enum GatewayError {
     AcmeRoot,
     #[error("--domain is a name in lower case like apps.example.com, not {domain:?}")]
     Domain { domain: String },
-    #[error("a manager runs a release without DNS-01: upgrade all managers first")]
-    DnsUnsupported,
     #[error("DNS-01 needs 1 to {MAX_ZONES} zones like example.com: name them with --dns-zone")]
     DnsZones,
     #[error("the wait for a DNS record is at most 1h")]
     DnsWait,
     #[error("{0}: name one with --dns-secret")]
     DnsSecret(DnsProviderError),
-    #[error("a manager runs a release without DNS records and floating addresses: upgrade it first")]
-    WayInUnsupported,
     #[error("--dns-records needs --dns-provider and --dns-zone")]
     RecordsWithoutDns,
     #[error("--dns-ttl is from 1s to 1h")]

@@ -11,37 +11,27 @@ pub mod status;
 mod tests;
 pub mod way_in;
 
-use std::sync::Arc;
-
 use skep_proto::labels::DOCUMENT_LABEL;
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::constraint;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::{self, Route, Tls};
-use skep_proto::model::{Node, ServiceSpec, autoscale, canary::CanaryRules};
 
 pub use self::error::GatewayError;
 pub use self::secrets::SecretError;
 use self::secrets::{MAX_SECRET, Secrets};
 use crate::store::State;
 
-/// Checks what the routes, the autoscaling and the canary of a service need from the cluster.
+/// Checks what the routes of a service need from the cluster.
 ///
 /// # Errors
 /// [`GatewayError`].
 pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), GatewayError> {
     route::check(spec)?;
     let labels = &spec.annotations.labels;
-    if spec.has_routes() || autoscale::has_any(labels) || CanaryRules::of(spec).is_some() {
-        check_managers(state)?;
-    }
-    if autoscale::Autoscale::of(spec).is_some_and(|wanted| wanted.is_together) && !state.supports(Feature::Previews) {
-        return Err(GatewayError::TogetherUnsupported);
-    }
     if spec.has_routes() && state.cluster().is_some_and(|cluster| cluster.ingress_removed) {
         return Err(GatewayError::NoIngress);
     }
-    check_filters_version(spec, state)?;
     // Routes of Kubernetes workloads are not checked: their planner does not choose their Secrets, and a faulty route
     // must not stop a workload. The gateway keeps a faulty route closed.
     let checked = if labels.contains_key(DOCUMENT_LABEL) { &[] } else { spec.routes() };
@@ -59,13 +49,12 @@ pub fn check(spec: &ServiceSpec, state: &State) -> Result<(), GatewayError> {
 /// # Errors
 /// [`GatewayError`].
 pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), GatewayError> {
-    check_managers(state)?;
     let GatewaySettings {
         http_port, https_port, nodes, trusted_proxies, acme_directory, acme_email, acme_root, ..
     } = settings;
     nodes.iter().try_for_each(|text| constraint::parse(text).map(drop))?;
     settings.dns.iter().try_for_each(|own| dns::check(own, state))?;
-    check_domain(&settings.domain, state)?;
+    check_domain(&settings.domain)?;
     way_in::check(settings, state)?;
     let is_word = |text: &str| text.len() <= 1000 && text.bytes().all(|byte| byte.is_ascii_graphic());
     Err(match () {
@@ -82,12 +71,9 @@ pub fn check_settings(settings: &GatewaySettings, state: &State) -> Result<(), G
     })
 }
 
-fn check_domain(domain: &str, state: &State) -> Result<(), GatewayError> {
+fn check_domain(domain: &str) -> Result<(), GatewayError> {
     if domain.is_empty() {
         return Ok(());
-    }
-    if !state.supports(skep_proto::model::feature::Feature::BaseDomain) {
-        return Err(GatewayError::DomainUnsupported);
     }
     match skep_proto::model::route::read_host(domain) {
         Some(host) if host == domain && !host.starts_with('*') && host.parse::<std::net::IpAddr>().is_err() => Ok(()),
@@ -99,23 +85,4 @@ fn check_domain(domain: &str, state: &State) -> Result<(), GatewayError> {
 pub fn source(state: &State, host: &str) -> Tls {
     let routes = if state.has_routes() { state.routes_of(host) } else { Vec::new() };
     routes.into_iter().map(|(route, _)| &route.tls).max().cloned().unwrap_or(Tls::None)
-}
-
-/// A node with an earlier version of skep runs no gateway while any route has options that it lacks
-/// ([`orders::settings`]). So the first route with these options is refused if it would stop a gateway.
-fn check_filters_version(spec: &ServiceSpec, state: &State) -> Result<(), GatewayError> {
-    let Some(route) = spec.routes().iter().find(|route| route.needs_filters_version()) else { return Ok(()) };
-    if state.services().named(&spec.annotations.name).is_some_and(|stored| stored.routes() == spec.routes()) {
-        return Ok(());
-    }
-    let is_earlier = |node: &&Arc<Node>| !node.supports(Feature::RouteFilters);
-    let serving = state.nodes().values().filter(is_earlier).filter(|node| orders::is_chosen(state, node));
-    let serving = serving.filter(|_| !orders::needs_filters_version(state));
-    state.managers().filter(is_earlier).chain(serving).next().map_or(Ok(()), |node| {
-        Err(GatewayError::FiltersUnsupported { route: route.address(), node: node.description.hostname.clone() })
-    })
-}
-
-fn check_managers(state: &State) -> Result<(), GatewayError> {
-    if !state.supports(Feature::Gateway) { Err(GatewayError::RoutesUnsupported) } else { Ok(()) }
 }

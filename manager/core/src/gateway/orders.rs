@@ -7,7 +7,6 @@ use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::certificate::CertificateRecord;
 use skep_proto::model::constraint;
 use skep_proto::model::document::{Kind, Unreadable};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{CanaryShare, HostCertificate, NodeGateway, RoutedService};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::route::closed::ClosedRoute;
@@ -19,10 +18,7 @@ use crate::store::State;
 
 /// `None` if the node runs no gateway.
 pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
-    // The gateway of an earlier version would mistake the options for further routes, or send the requests to a broader
-    // route.
-    let would_misread = || !node.supports(Feature::RouteFilters) && needs_filters_version(state);
-    if !state.needs_gateway() || would_misread() {
+    if !state.needs_gateway() {
         return None;
     }
     let all = state.gateway();
@@ -33,18 +29,13 @@ pub fn settings(state: &State, node: &Node) -> Option<NodeGateway> {
         proxy_protocol: all.proxy_protocol,
         access_log: all.access_log,
         is_drained: node.spec.availability == Availability::Drain,
-        floating: if node.supports(Feature::WayIn) { all.floating.clone() } else { None },
+        floating: all.floating.clone(),
     })
 }
 
-/// Whether the node's version of skep has a gateway, and the settings select the node.
+/// Whether the settings select the node.
 pub(super) fn is_chosen(state: &State, node: &Node) -> bool {
-    node.supports(Feature::Gateway)
-        && state.gateway().nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node)))
-}
-
-pub(super) fn needs_filters_version(state: &State) -> bool {
-    state.routes().any(|(route, _)| route.needs_filters_version())
+    state.gateway().nodes.iter().all(|text| constraint::parse(text).is_ok_and(|one| one.matches(node)))
 }
 
 pub fn service(state: &State, service: &Service) -> Option<RoutedService> {

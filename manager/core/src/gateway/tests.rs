@@ -3,7 +3,6 @@ use std::time::Duration;
 use skep_proto::model::certificate::AuthorityError;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
 use skep_proto::model::document::Stored;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::DnsSettings;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
@@ -150,17 +149,16 @@ fn a_certificate_needs_its_own_key() {
 }
 
 #[test]
-fn only_chosen_nodes_of_this_release_get_routes_and_keys() {
+fn only_chosen_nodes_get_routes_and_keys() {
     let mut world = world();
     let runs = |world: &World| {
         let state = world.view();
         let running = state.nodes().values().filter(|node| orders::settings(&state, node).is_some());
         Vec::from_iter(running.map(|node| node.description.hostname.clone()))
     };
-    world.add_node("old", |node| node.description.cluster_version = Feature::Gateway.version() - 1);
     assert!(runs(&world).is_empty(), "there is no route");
     world.add_site("shop", HOST);
-    assert!(runs(&world).len() > 1 && !runs(&world).contains(&"old".into()));
+    assert!(runs(&world).len() > 1);
     let nodes = vec!["node.hostname==n2".into()];
     world.update_cluster(|cluster| cluster.gateway = Some(GatewaySettings { nodes, ..GatewaySettings::default() }));
     assert_eq!(runs(&world), ["n2"]);
@@ -192,27 +190,6 @@ fn with_label(world: &World, id: ServiceId, key: &str, value: &str) -> ServiceSp
     let mut spec = world.service(id).unwrap().spec.clone();
     label(key, value)(&mut spec);
     spec
-}
-
-#[test]
-fn no_gateway_of_an_earlier_release_gets_a_route_that_it_would_misread() {
-    let mut world = world();
-    let (key, url) = ("skep.route.forward-auth", "http://sso/verify");
-    let id = world.add_site("shop", HOST);
-    let guarded = with_label(&world, id, key, url);
-    assert_eq!(check(&guarded, &world.view()), Ok(()));
-    world.add_node("old", |node| node.description.cluster_version = Feature::RouteFilters.version() - 1);
-    assert!(check(&guarded, &world.view()).unwrap_err().to_string().contains("the release on node old lacks"));
-
-    let runs = |world: &World, name: &str| {
-        let state = world.view();
-        state.nodes().values().any(|node| node.description.hostname == name && orders::settings(&state, node).is_some())
-    };
-    assert!(runs(&world, "old"));
-    // As if the node had joined later.
-    world.try_change(id, label(key, url)).unwrap();
-    assert!(!runs(&world, "old") && runs(&world, "n2"));
-    assert_eq!(check(&guarded, &world.view()), Ok(()));
 }
 
 #[test]

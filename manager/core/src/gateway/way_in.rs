@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use skep_proto::model::Node;
 use skep_proto::model::document::{Kind, Stored, Unreadable};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::way_in::{FloatingAddress, HostRecords, Obstacle, WayIn};
 
@@ -21,9 +20,6 @@ pub fn is_active(state: &State) -> bool {
 /// # Errors
 /// [`GatewayError`].
 pub fn check(settings: &GatewaySettings, state: &State) -> Result<(), GatewayError> {
-    if (settings.records.is_some() || settings.floating.is_some()) && !state.supports(Feature::WayIn) {
-        return Err(GatewayError::WayInUnsupported);
-    }
     if settings.records.is_some() && settings.dns.is_none() {
         return Err(GatewayError::RecordsWithoutDns);
     }

@@ -16,7 +16,6 @@ mod tests;
 use std::time::Duration;
 
 use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::pre_deploy::{self, Clearance, PreDeployRun};
 use skep_proto::model::same_tasks::same_tasks;
 use skep_proto::model::service::{FailureAction, UpdateState, UpdateStatus};
@@ -49,9 +48,6 @@ pub fn on_write(old: Option<&Service>, spec: &ServiceSpec, cause: Cause, state: 
             || !spec.task.pre_deploy.is_empty()
             || phases::awaited(state, spec, old.is_some()).is_some()
     };
-    if !state.supports(Feature::Compose) {
-        return None;
-    }
     if let Cause::Rollback { has_completed } = cause {
         return Some(Clearance { has_completed, ..Clearance::CLEARED });
     }
@@ -121,7 +117,7 @@ pub(super) fn plan(input: &Input<'_>, is_held: bool, env: &mut Env<'_>) -> Plan 
     let mut plan = Plan::default();
     let is_recorded = service.clearance.is_some_and(|own| own.is_cleared);
     let was_held = has_dependencies(&service.spec) || service.clearance.is_some();
-    if !is_held && !is_recorded && was_held && state.supports(Feature::Compose) {
+    if !is_held && !is_recorded && was_held {
         plan.groups.push(Group::of(Change::update(&cleared(service))));
     }
     let has_others = stop_other_steps(input, &mut plan);

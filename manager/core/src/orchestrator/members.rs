@@ -64,7 +64,7 @@ fn is_ready(input: &Input<'_>, (verdict, _): &(Verdict, Slot<'_>)) -> bool {
 /// Orphans the members' tasks on lost nodes that can safely be replaced. The table above lists the cases.
 pub(super) fn release(input: &Input<'_>, now: Timestamp) -> Vec<Group> {
     let state = input.state;
-    if !holder::has_members(state, input.service) {
+    if !holder::has_members(input.service) {
         return Vec::new();
     }
     let is_released = |row: &TaskRow| {

@@ -330,7 +330,7 @@ impl<'a> Input<'a> {
     pub(crate) fn order(&self, slot: &Slot<'_>, wanted: UpdateOrder) -> UpdateOrder {
         // A task that still waits for a node would start together with its replacement.
         let stops_first = wanted == UpdateOrder::StopFirst
-            || holder::has_members(self.state, self.service)
+            || holder::has_members(self.service)
             || slot.tasks().any(|(_, row)| !row.is_dead() && self.conflicts(row))
             || update_failure::in_network_of(self.state, self.service).next().is_some();
         if stops_first { UpdateOrder::StopFirst } else { UpdateOrder::StartFirst }

@@ -14,7 +14,6 @@
 use std::collections::BTreeSet;
 
 use skep_proto::labels::STACK_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::{Dialect, Service, ServiceSpec};
 use skep_proto::reference::Parts;
 
@@ -28,7 +27,7 @@ pub(super) fn awaited<'a>(state: &'a State, spec: &ServiceSpec, has_run: bool) -
     let first = Vec::from_iter(others_of_stack(state, spec, has_steps_left));
     let found =
         first.iter().copied().find(|other| has_same_code(&other.spec, spec) || (has_run && !spec.task.holds_data()))?;
-    let applies = state.supports(Feature::Phases) && spec.dialect() == Dialect::Compose;
+    let applies = spec.dialect() == Dialect::Compose;
     (applies && !needed_by(state, first).contains(spec.annotations.name.as_str())).then_some(found)
 }
 

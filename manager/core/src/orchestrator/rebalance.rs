@@ -54,7 +54,7 @@ pub(super) fn plan(input: &Input<'_>, slots: &[OccupiedSlot<'_>], env: &mut Env<
 fn next(input: &Input<'_>, slots: &[OccupiedSlot<'_>], now: Timestamp) -> Option<u32> {
     let state = input.state;
     // A move starts the new task first, but a member must never run twice.
-    if placement::holder::has_members(state, input.service) {
+    if placement::holder::has_members(input.service) {
         return None;
     }
     let to = placement::preferred_node(state, input.reference, input.service.spec_version, now)?;

@@ -3,7 +3,6 @@
 //! Otherwise a broken release that has stalled at its first task would spread with each crash, drain and deletion.
 //! Services that Docker's clients have created always get the spec in force, as in Swarm.
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::{ON_DELETE, Order, PAUSED, Pace};
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::{Dialect, TaskId, TaskState};
@@ -15,10 +14,7 @@ use crate::store::{Change, Group, Reference, State, TaskRow};
 
 fn keeps_specs(input: &Input<'_>) -> bool {
     let spec = &input.service.spec;
-    spec.dialect() != Dialect::Swarm
-        && !spec.mode.is_job()
-        && !input.is_previous
-        && input.state.supports(Feature::Rollouts)
+    spec.dialect() != Dialect::Swarm && !spec.mode.is_job() && !input.is_previous
 }
 
 /// Returns the spec version of the tasks that still serve, if the update is stalled: it is paused, or waits for a task

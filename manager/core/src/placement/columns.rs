@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::constraint::{self, Constraint};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::placement::Toleration;
 use skep_proto::model::kube::selector::Selector;
@@ -375,10 +374,6 @@ impl Columns {
         // Read the storage from the service's present record, because it can change without new tasks.
         if let Some(storage) = state.services().get(spec.service.id).and_then(|service| service.spec.storage.as_ref()) {
             let node = |handle| state.nodes().at(handle);
-            if super::mounts::needs_current_agent(&spec.task, storage) {
-                let is_current = |handle| node(handle).is_some_and(|n| n.supports(Feature::Compose));
-                refused.add(Filter::Platform, alive.retain(is_current));
-            }
             if !storage.nodes.is_empty() {
                 refused
                     .add(Filter::HostPaths, alive.retain(|handle| node(handle).is_some_and(|n| storage.allows(n.id))));

@@ -11,7 +11,6 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_cluster::state::CrowdedMember;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, Workload};
 use skep_proto::model::kube::order::Order;
@@ -53,8 +52,8 @@ pub(crate) struct Avoided {
 }
 
 /// Whether the tasks of the service are pods that may keep a distance.
-pub(crate) fn concerns(state: &State, service: &Service) -> bool {
-    PodDetails::of_task(&service.spec.task).is_some() && state.supports(Feature::Members)
+pub(crate) fn concerns(service: &Service) -> bool {
+    PodDetails::of_task(&service.spec.task).is_some()
 }
 
 fn is_member(service: &Service) -> bool {
@@ -125,8 +124,8 @@ impl<'a> Distance<'a> {
         };
         let own = first.1.avoids.iter().filter(|term| selects(term, second));
         let theirs = second.1.avoids.iter().filter(|term| selects(term, first));
-        let is_set = one == other
-            && self.state.services().lookup(one).is_some_and(|service| holder::has_members(self.state, service));
+        let is_set =
+            one == other && self.state.services().lookup(one).is_some_and(|service| holder::has_members(service));
         let terms = own.chain(theirs).map(|one| (one.term.topology_key.as_str(), one.weight));
         terms.chain(is_set.then_some((HOSTNAME, 1))).collect()
     }
@@ -181,8 +180,7 @@ impl Avoided {
 
 /// See [`skep_cluster::state::ClusterState::crowded_members`]. It returns one member of a service at most.
 pub fn crowded(state: &State) -> Vec<CrowdedMember> {
-    let services =
-        state.services().iter().filter(|(_, one)| !one.pending_delete && concerns(state, one) && is_member(one));
+    let services = state.services().iter().filter(|(_, one)| !one.pending_delete && concerns(one) && is_member(one));
     let mut on_nodes = BTreeMap::<_, Vec<&TaskRow>>::new();
     for (_, row) in services.flat_map(|(service, _)| state.rows_of_service(service)) {
         if row.is_running() && !row.is_step() && super::eviction::must_move(state, row).is_none() {

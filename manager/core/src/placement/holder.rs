@@ -5,7 +5,6 @@
 //! task as orphaned. `orchestrator/members.rs` says when they do.
 
 use skep_cluster::state::HeldMember;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::Order;
 use skep_proto::model::status::Reason;
 use skep_proto::model::{Service, ServiceId, TaskState};
@@ -15,14 +14,13 @@ use super::mounts;
 use crate::store::{ServiceRef, State, TaskRow};
 
 /// Whether the service's slots are members, which have one holder each.
-pub(crate) fn has_members(state: &State, service: &Service) -> bool {
-    Order::of(&service.spec).members.is_some() && state.supports(Feature::Members)
+pub(crate) fn has_members(service: &Service) -> bool {
+    Order::of(&service.spec).members.is_some()
 }
 
 /// Whether the task belongs to a member. A pre-deploy step does not.
 pub(crate) fn is_member(state: &State, row: &TaskRow) -> bool {
-    !row.is_step()
-        && row.service.and_then(|own| state.services().lookup(own)).is_some_and(|own| has_members(state, own))
+    !row.is_step() && row.service.and_then(|own| state.services().lookup(own)).is_some_and(|own| has_members(own))
 }
 
 pub(crate) fn is_lost(state: &State, row: &TaskRow) -> bool {
@@ -39,8 +37,8 @@ impl<'a> Holders<'a> {
     /// `None` for a service without members.
     pub(crate) fn of(state: &'a State, service: &Service) -> Option<Self> {
         let is_same = |other: &Service| other.spec.annotations.name == service.spec.annotations.name;
-        let all = state.services().iter().filter(|(_, other)| is_same(other) && has_members(state, other));
-        has_members(state, service).then(|| Self { state, services: all.map(|(reference, _)| reference).collect() })
+        let all = state.services().iter().filter(|(_, other)| is_same(other) && has_members(other));
+        has_members(service).then(|| Self { state, services: all.map(|(reference, _)| reference).collect() })
     }
 
     /// Returns the task that must exit before `next` gets a node.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::labels::RESTORE_FROM_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service_storage::ServiceStorage;
 use skep_proto::model::status::{NodeNames, Reason, Rejections, VolumeProblem};
 use skep_proto::model::{ClusterVolume, Node, NodeState, Service, ServiceMode, TaskSpec, TaskState, Timestamp};
@@ -199,11 +198,7 @@ fn home(query: Query<'_>, volume: &TaskVolume) -> Option<NodeRef> {
 pub fn of_network(state: &State, service: &str) -> Vec<NodeRef> {
     let service = state.services().named(service).and_then(|service| state.services().reference(service.id));
     let rows = service.into_iter().flat_map(|service| state.rows_of_service(service)).map(|(_, row)| row);
-    let is_able = |node: &NodeRef| state.nodes().lookup(*node).is_some_and(|node| node.supports(Feature::Compose));
-    rows.filter(|row| row.is_live() && row.occupies_node() && !row.is_step())
-        .filter_map(|row| row.node)
-        .filter(is_able)
-        .collect()
+    rows.filter(|row| row.is_live() && row.occupies_node() && !row.is_step()).filter_map(|row| row.node).collect()
 }
 
 /// The node of a record, or why it does not have the data.

@@ -86,12 +86,6 @@ pub fn storage(service: &Service) -> Option<&ServiceStorage> {
     if service.spec.may_start_empty() { None } else { service.spec.storage.as_deref() }
 }
 
-/// Whether an agent of an earlier version of skep would start the task without the files that its apply has sent.
-pub(super) fn needs_current_agent(spec: &TaskSpec, storage: &ServiceStorage) -> bool {
-    let mut mounts = spec.containers.iter().flat_map(|container| &container.mounts);
-    mounts.any(|mount| matches!(MountRole::of(mount, Some(storage)), MountRole::Folder(_) | MountRole::Copy(_)))
-}
-
 /// Returns the volumes for the task of a slot, sorted by name. A volume is left out if the template of its name depends
 /// on more than the slot.
 pub fn of_slot(spec: &TaskSpec, service: &Service, slot: u32) -> Vec<TaskVolume> {

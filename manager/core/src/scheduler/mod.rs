@@ -198,8 +198,8 @@ impl Round<'_> {
         unbound.sort_unstable_by_key(|(handle, row)| (row.slot, *handle));
         let has_volume = mounts::is_bound(&spec.task, record);
         let concerns = |all: &Neighbours<'_>| unbound.iter().any(|(_, row)| all.concerns(Candidate::of(service, row)));
-        let avoids_others = distance::concerns(state, record)
-            && self.distance.get_or_insert_with(|| Distance::of(state)).has_others(service);
+        let avoids_others =
+            distance::concerns(record) && self.distance.get_or_insert_with(|| Distance::of(state)).has_others(service);
         if has_volume || avoids_others || self.neighbours.as_ref().is_some_and(concerns) {
             if !counted {
                 self.own.count(state, service, version, self.now);

@@ -69,9 +69,7 @@ pub enum Kind {
     Network,
     Secret,
     Config,
-    /// See `Feature::Documents`.
     Document,
-    /// See `Feature::Volumes`.
     ClusterVolume,
 }
 

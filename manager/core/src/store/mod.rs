@@ -20,6 +20,7 @@ mod removed;
 mod routes;
 mod row;
 mod rows;
+mod rules;
 mod sample;
 pub mod snapshot;
 mod spec;

@@ -1,7 +1,6 @@
 //! Chooses the index of a new node, from which its addresses are derived.
 
 use ipnet::IpNet;
-use skep_proto::model::feature::Feature;
 
 use super::entry::Refusal;
 use super::state::State;
@@ -13,7 +12,7 @@ impl State {
     /// The next free index after the one assigned last, so that a released index is not reused at once. The first is 1.
     pub(super) fn free_node_index(&self) -> Result<u16, Refusal> {
         let infra = self.cluster().and_then(|cluster| cluster.infra);
-        let highest = if self.supports(Feature::IndexReuse) { highest_index(infra) } else { u16::MAX };
+        let highest = if self.rules().reuses_node_indexes { highest_index(infra) } else { u16::MAX };
         let after = (self.node_index..highest).map(|index| index + 1);
         let mut all = after.chain(1..=self.node_index.min(highest)).chain((highest..u16::MAX).map(|index| index + 1));
         let free = all.find(|index| !self.derived.node_indexes.contains(index));
@@ -30,7 +29,7 @@ fn highest_index(infra: Option<IpNet>) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::model::feature::CLUSTER_VERSION;
+    use skep_proto::model::version::CLUSTER_VERSION;
 
     use super::*;
     use crate::store::Change;

@@ -12,7 +12,6 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::task::PodRestart;
 use skep_proto::model::{Availability, NodeState, TaskId, TaskState, Timestamp};
 
@@ -49,7 +48,7 @@ impl State {
 
     /// The record of a new task's pod; `None` if the task is not a restart, so that it begins a pod.
     pub(super) fn pod_of(&self, new: &NewTask<'_>, now: Timestamp) -> Option<PodRestart> {
-        if new.restarts.is_empty() || self.is_job(new.service) || !self.supports(Feature::PodRestarts) {
+        if new.restarts.is_empty() || self.is_job(new.service) || !self.rules().continues_pods {
             return None;
         }
         let continued = || {
@@ -85,8 +84,8 @@ impl State {
         self.services.lookup(service).is_some_and(|service| service.spec.mode.is_job())
     }
 
-    /// Counts a pod's restarts from the earlier tasks that still exist. It serves tasks that were created before
-    /// `Feature::PodRestarts` took effect.
+    /// Counts a pod's restarts from the earlier tasks that still exist. It serves tasks that were created under
+    /// rules that do not continue pods.
     fn restarts_in_history(&self, handle: u32, row: &TaskRow) -> Option<u32> {
         let is_restart = |handle: u32| self.extras.get(&handle).is_some_and(|extra| !extra.restarts.is_empty());
         let service = row.service.filter(|service| is_restart(handle) && !self.is_job(*service))?;

@@ -6,9 +6,7 @@ use bytes::Bytes;
 use skep_cluster::state::DocumentChange;
 use skep_proto::labels::SCHEDULE_LABEL;
 use skep_proto::model::container::ContainerSpec;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::Pace;
-use skep_proto::model::same_tasks::keeps_tasks;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode, ScheduledRuns, host_ports};
 use skep_proto::model::{
     Cluster, ClusterVolume, Config, Document, Meta, Network, NetworkId, Node, NodeId, NodeRole, Secret, Service,
@@ -213,7 +211,7 @@ impl State {
         let is_open = |target: &str| {
             target.parse().is_ok_and(|id| self.networks.get(id).is_some_and(|network| !network.spec.internal))
         };
-        let same_tasks = |old, new| keeps_tasks(old, new, |feature| self.supports(feature), is_open);
+        let same_tasks = |old, new| self.rules().specs.keeps_tasks(old, new, is_open);
         service.spec_version = match (&old, previous) {
             (Some(old), _) if same_tasks(&old.spec, &service.spec) => old.spec_version,
             // The previous spec is restored, so tasks that were not replaced yet can stay. A job runs again.
@@ -231,7 +229,7 @@ impl State {
         };
         update_runs(context, old.as_deref(), &mut service);
         if let (Some(old), Some(runs)) = (&old, &mut service.runs)
-            && self.supports(Feature::LastSuccess)
+            && self.rules().records_last_success
         {
             runs.succeeded_at = self.success_of_run(old).or(runs.succeeded_at);
         }

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::route::Route;
 use skep_proto::model::service::Protocol;
@@ -40,7 +39,7 @@ impl State {
     }
 
     pub fn has_routes(&self) -> bool {
-        !self.derived.routes.is_empty() && self.supports(Feature::Gateway)
+        !self.derived.routes.is_empty() && self.rules().has_routes
     }
 
     /// Whether a service or an Ingress has a route.
@@ -83,7 +82,7 @@ impl State {
     }
 
     pub(super) fn check_routes(&self, old: Option<&Service>, service: &Service) -> Result<(), Refusal> {
-        if service.pending_delete || !self.supports(Feature::Gateway) {
+        if service.pending_delete || !self.rules().has_routes {
             return Ok(());
         }
         let is_same = old.is_some_and(|old| old.spec.has_routes_of(&service.spec));
@@ -103,8 +102,7 @@ impl State {
         check_ports(settings, self.services.values().filter(|_| self.has_routes()).map(|service| &**service))
     }
 
-    /// Refuses to remove the secret that the gateway uses for DNS-01. Only clusters with `Feature::RouteFilters` have
-    /// that setting.
+    /// Refuses to remove the secret that the gateway uses for DNS-01.
     pub(super) fn check_dns_secret_unused(&self, name: &str) -> Result<(), Refusal> {
         if self.gateway().dns.as_ref().is_none_or(|dns| dns.secret != name) {
             return Ok(());

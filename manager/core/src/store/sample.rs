@@ -10,7 +10,7 @@ use super::refs::Reference;
 use super::row::{TaskExtra, TaskRow};
 use super::spec::SharedSpec;
 use super::state::State;
-use super::status::Codes;
+use super::status::{Code, Codes};
 use super::table::{Object, Table};
 use crate::world::sample::Sample;
 
@@ -55,7 +55,7 @@ impl State {
             desired: task.desired,
             state: status.state,
         });
-        let codes = Codes { reason: self.code(status.reason.as_ref()), pod: self.code(status.pod.as_ref()) };
+        let codes = Codes { reason: Code::of(status.reason.as_ref()), pod: Code::of(status.pod.as_ref()) };
         let extra =
             TaskExtra { message: status.description().into(), error: status.error(), codes, ..TaskExtra::default() };
         self.extras.insert(handle, Arc::new(extra));

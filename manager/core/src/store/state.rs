@@ -9,7 +9,6 @@ use imbl::{OrdMap, OrdSet};
 use ipnet::IpNet;
 use skep_cluster::state::{DocumentChange, TasksRevision};
 use skep_proto::model::backup::restored_path;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::id::prefix_range;
 use skep_proto::model::network::INGRESS_VNI;
 use skep_proto::model::service::Protocol;
@@ -201,16 +200,6 @@ impl State {
             let ids = candidates.filter_map(|(_, handle)| self.rows.get(*handle)).map(|row| row.id);
             ids.filter(move |id| (low..=high).contains(&id.0))
         })
-    }
-
-    /// The version of the rules by which entries are applied: the lowest one that all managers support.
-    pub fn cluster_version(&self) -> u32 {
-        self.managers().map(|node| node.description.cluster_version).min().unwrap_or_default()
-    }
-
-    /// Whether all managers support the feature.
-    pub fn supports(&self, feature: Feature) -> bool {
-        feature.is_in(self.cluster_version())
     }
 
     /// The document that marks a cluster whose managers were restored from a backup, or dropped by

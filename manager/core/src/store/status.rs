@@ -1,12 +1,10 @@
 //! A task's status in the store: the changes that record it, and how it is read.
 //!
-//! The texts of a status are always stored. Codes are stored beside them once all managers can read codes
-//! (`Feature::StatusCodes`). A status without codes is decoded from its texts.
+//! The texts of a status are always stored. Codes are stored beside them.
 
 use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::status::{PodStatus, Reason, TaskPhase};
 use skep_proto::model::{TaskState, TaskStatus, Timestamp};
@@ -78,7 +76,7 @@ impl State {
         let (message, error) = (status.description(), status.error());
         let message = if message == usual_message(state) { "" } else { clip(&message) }.to_owned();
         let error = clip(&error).to_owned();
-        let codes = Codes { reason: self.code(status.reason.as_ref()), pod: self.code(status.pod.as_ref()) };
+        let codes = Codes { reason: Code::of(status.reason.as_ref()), pod: Code::of(status.pod.as_ref()) };
         let known = self.extra(task.handle()).map_or(&none, |extra| extra);
         let has_news = (status.reason.is_some() && (error != known.error || codes.reason != known.codes.reason))
             || (status.pod.is_some() && (message != known.message || codes.pod != known.codes.pod));
@@ -101,7 +99,7 @@ impl State {
 
     /// The change that records why the tasks of a spec wait, or deletes that; `None` if the store would not change.
     pub fn explain_spec(&self, service: ServiceRef, spec_version: u64, reason: Option<&Reason>) -> Option<Change> {
-        let explanation = self.explanation_of(reason);
+        let explanation = explanation_of(reason);
         if self.explanation(service, spec_version).map_or(reason.is_none(), |known| **known == explanation) {
             return None;
         }
@@ -113,7 +111,7 @@ impl State {
 
     /// Like [`Self::explain_spec`], for one task.
     pub fn explain_task(&self, handle: u32, row: &TaskRow, reason: Option<&Reason>) -> Option<Change> {
-        let explanation = self.explanation_of(reason);
+        let explanation = explanation_of(reason);
         let is_same = |extra: &TaskExtra| extra.error == explanation.text && extra.codes.reason == explanation.code;
         if self.extra(handle).map_or(reason.is_none(), |extra| is_same(extra)) {
             return None;
@@ -180,12 +178,14 @@ impl State {
         let extra = self.extra(handle)?;
         convert::decode_pod_status(&extra.codes.pod.0, &extra.message)
     }
+}
 
-    fn explanation_of(&self, reason: Option<&Reason>) -> Explanation {
-        Explanation { text: reason.map(ToString::to_string).unwrap_or_default(), code: self.code(reason) }
-    }
+fn explanation_of(reason: Option<&Reason>) -> Explanation {
+    Explanation { text: reason.map(ToString::to_string).unwrap_or_default(), code: Code::of(reason) }
+}
 
-    pub(super) fn code<T: WireForm>(&self, value: Option<&T>) -> Code {
-        Code(convert::encode_code(value.filter(|_| self.supports(Feature::StatusCodes))))
+impl Code {
+    pub(super) fn of<T: WireForm>(value: Option<&T>) -> Self {
+        Self(convert::encode_code(value))
     }
 }

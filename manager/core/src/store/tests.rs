@@ -1,9 +1,9 @@
 use bytes::Bytes;
 use proptest::prelude::*;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{EndpointSpec, PortConfig, Protocol, PublishMode};
 use skep_proto::model::task::NetworkAttachmentSpec;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Document, DocumentId, Meta, NetworkId, ServiceId, ServiceMode, TaskId, TaskState};
 
 use super::*;

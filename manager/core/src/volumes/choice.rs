@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rand::Rng;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::volume::VolumeChoice;
 use skep_proto::model::{ClusterVolume, Node, NodeState, ServiceMode, VolumeId};
 use skep_proto::template::task::{TaskContext, expand_text, is_template};
@@ -17,8 +16,6 @@ use crate::store::{Change, State};
 /// Why a choice is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChoiceError {
-    #[error("a manager runs a release that does not record volumes: upgrade all managers first")]
-    OldManagers,
     #[error("no node has or had a volume {0}: `skep volume ls --cluster` lists them")]
     Unknown(String),
     #[error("node {node} has no volume {volume}: copy the data there first, or add --empty to start without it")]
@@ -57,9 +54,6 @@ pub fn choose(
     choice: &VolumeChoice,
     rng: &mut dyn Rng,
 ) -> Result<Vec<Change>, ChoiceError> {
-    if !state.supports(Feature::Volumes) {
-        return Err(ChoiceError::OldManagers);
-    }
     let VolumeChoice { node: _, empty, instead_of } = choice;
     let (volume, hostname) = (name.to_owned(), node.description.hostname.clone());
     let records = state.volumes_named(name);
@@ -91,11 +85,9 @@ pub fn choose(
     }
     // The backups of an empty volume must not expire those of the lost data.
     chosen.backups.iter_mut().filter(|_| *empty).for_each(|history| history.lineage.clear());
-    if state.supports(Feature::Moves) {
-        // A new epoch opens a copy that was sealed for a move of which the managers know nothing.
-        chosen.epoch = Epochs::of(state).next();
-        chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
-    }
+    // A new epoch opens a copy that was sealed for a move of which the managers know nothing.
+    chosen.epoch = Epochs::of(state).next();
+    chosen.leftovers.extend(given_up.iter().flat_map(|record| record.leftovers.iter().cloned()));
     let put = if stored.is_some() { Change::update(&chosen) } else { Change::create(&chosen) };
     Ok(given_up.iter().map(|record| Change::delete(&***record)).chain([put]).collect())
 }
@@ -177,9 +169,6 @@ pub fn forget(state: &State, name: &str) -> Result<Vec<Change>, ChoiceError> {
 /// Creates records for the volumes of a node that is being removed, if services need them and no task has run on any
 /// copy. Once the node's report is gone, nothing else would show that these volumes exist.
 pub fn before_removal(state: &State, node: &Node, rng: &mut dyn Rng) -> Vec<Change> {
-    if !state.supports(Feature::Volumes) {
-        return Vec::new();
-    }
     let (description, mounted) = (&node.description, mounted(state, node));
     let is_only_copy =
         |name: &str| !state.nodes().values().any(|other| other.id != node.id && other.description.has_volume(name));

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::placement::labels;
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::{MovePhase, TaskImage, VolumeMove};
@@ -192,7 +191,7 @@ impl<'a> VolumeGroup<'a> {
 
     /// The users that are pods.
     pub fn pods(&self) -> Vec<Pod> {
-        let users = self.users().filter(|user| distance::concerns(self.state, user.service));
+        let users = self.users().filter(|user| distance::concerns(user.service));
         let pod =
             |user: User<'_>| Some(Pod { service: self.state.services().reference(user.service.id)?, slot: user.slot });
         BTreeSet::from_iter(users.filter_map(pod)).into_iter().collect()
@@ -348,7 +347,6 @@ pub(super) fn is_lost(node: &Node) -> bool {
 fn check_node(node: &Node) -> Result<(), MoveError> {
     let name = node.description.hostname.clone();
     match node.state {
-        NodeState::Ready if !node.supports(Feature::Moves) => Err(MoveError::OldNode(name)),
         NodeState::Ready => Ok(()),
         NodeState::Unknown | NodeState::Down | NodeState::Disconnected => Err(MoveError::NotReady(name)),
     }

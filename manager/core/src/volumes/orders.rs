@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{AssignedVolume, MovePhase, TransferPeer, VolumeOrders, VolumeRole};
 use skep_proto::model::{ClusterVolume, NodeId};
 
@@ -11,18 +10,9 @@ use super::protection;
 use crate::placement::eviction::is_stopping;
 use crate::store::State;
 
-/// Returns a node's orders, limited to what the node's version of skep can read.
 pub fn of_node(state: &State, node: NodeId) -> VolumeOrders {
-    let supports = |feature| state.nodes().get(node).is_some_and(|node| node.supports(feature));
-    let mut orders = VolumeOrders::default();
-    if supports(Feature::Moves) {
-        orders.volumes = roles(state, node);
-    }
-    if supports(Feature::Protection) {
-        protection::orders::add(state, node, &mut orders);
-    } else {
-        orders.volumes.retain(|volume| volume.role != VolumeRole::SetAside);
-    }
+    let mut orders = VolumeOrders { volumes: roles(state, node), ..VolumeOrders::default() };
+    protection::orders::add(state, node, &mut orders);
     orders
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Labels, Meta, Node, NodeState, Service, TaskState, Timestamp, VolumeId};
 
@@ -68,8 +67,10 @@ pub fn plan(state: &State, handle: u32, env: &mut Env<'_>) -> Plan {
         changed.add_waiting(service, reference);
     }
     let changes = changed.into_changes();
-    let is_due = !changes.is_empty() && state.supports(Feature::Volumes);
-    Plan { groups: Vec::from_iter(is_due.then(|| changes.into())), recheck_at: None }
+    if changes.is_empty() {
+        return Plan::default();
+    }
+    Plan { groups: vec![changes.into()], recheck_at: None }
 }
 
 /// Returns, for each slot, the newest task that runs or has just exited by itself. An older task may have had a volume

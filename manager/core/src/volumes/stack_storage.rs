@@ -8,7 +8,6 @@ use skep_cluster::stacks::Draft;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::Service;
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::storage::{Origin, StorageKind};
 use skep_proto::model::stack::{self, Stack};
 
@@ -19,7 +18,7 @@ use crate::store::{Change, State, TaskRow};
 /// first of several removals writes one.
 pub fn before_removal(state: &State, service: &Service, rng: &mut dyn Rng) -> Option<Change> {
     let name = service.spec.annotations.labels.get(STACK_LABEL)?;
-    if service.spec.storage.is_none() || name.contains('/') || !state.supports(Feature::Stacks) {
+    if service.spec.storage.is_none() || name.contains('/') {
         return None;
     }
     let stored = state.documents().named(&Stack::path(name));
@@ -56,7 +55,7 @@ pub fn folders(state: &State) -> BTreeSet<String> {
 pub fn project_directory(state: &State, row: &TaskRow) -> Option<String> {
     let spec = &state.spec_of(row)?.service.spec;
     spec.mounts().find_map(|mount| mount.host_path())?;
-    let own = state.nodes().lookup(row.node?).filter(|node| node.supports(Feature::Stacks))?.id;
+    let own = state.nodes().lookup(row.node?)?.id;
     let stack: Stack = state.documents().named(&Stack::path(spec.annotations.labels.get(STACK_LABEL)?))?.read().ok()?;
     let binds =
         |path: &str| spec.mounts().filter_map(|mount| mount.host_path()).any(|own| Path::new(own).starts_with(path));

@@ -3,13 +3,13 @@ use std::time::Duration;
 
 use skep_proto::labels::{VOLUME_POLICY_LABEL, VOLUME_WRITERS_LABEL};
 use skep_proto::model::container::{Driver, Mount, MountKind, VolumeOptions};
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::volume::{MANY, MOVE, STAY, VolumeChoice};
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceId, ServiceMode, ServiceSpec, TaskState};
 
 use super::choice::{self, ChoiceError};
 use crate::placement::mounts;
+use crate::reconcile::Planner;
 use crate::store::Change;
 use crate::world::World;
 
@@ -383,24 +383,12 @@ fn a_prune_keeps_the_volumes_of_services_without_tasks() {
 #[test]
 fn a_volume_is_recorded_although_its_node_went_down_first() {
     let mut world = world();
-    world.update_node(world.named("manager"), |node| node.description.cluster_version = 3);
+    world.paused.push(super::recorder::Recorder::NAME);
     world.deploy("db", 1, mount("data", None));
     world.update_node(world.named("n1"), |node| node.state = NodeState::Down);
     world.settle();
-    world.update_node(world.named("manager"), |node| node.description.cluster_version = CLUSTER_VERSION);
+    world.paused.clear();
+    let mut world = world.under_new_leader();
     world.settle();
     assert!(world.view().volume_on("data", world.named("n1")).is_some());
-}
-
-#[test]
-fn nothing_is_recorded_while_a_manager_could_not_read_it() {
-    let mut world = world();
-    world.update_node(world.named("manager"), |node| node.description.cluster_version = 3);
-    let id = world.deploy("db", 1, mount("data", None));
-    world.scale(id, 0);
-    world.scale(id, 1);
-    assert!(world.view().volumes().is_empty() && world.homes(id) == ["n1"]);
-    world.update_node(world.named("manager"), |node| node.description.cluster_version = CLUSTER_VERSION);
-    world.settle();
-    assert_eq!(world.view().volumes().len(), 1);
 }

@@ -17,11 +17,11 @@ use rand::rngs::StdRng;
 use skep_cluster::stacks::StackPlanner;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::container::Driver;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{Endpoint, EndpointSpec};
 use skep_proto::model::status::TaskPhase;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{
     Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerSpec, Meta, Network, NetworkId, NetworkSpec,
     Node, NodeDescription, NodeId, NodeRole, NodeSpec, NodeState, Service, ServiceId, ServiceMode, ServiceSpec, Task,
@@ -131,15 +131,6 @@ impl World {
             node.description.cluster_version = CLUSTER_VERSION;
             node.spec.availability = Availability::Drain;
         });
-        self
-    }
-
-    /// Upgrades all workers to the current version of skep.
-    #[must_use]
-    pub fn upgraded(mut self) -> Self {
-        for node in self.view().nodes().values().filter(|node| node.manager.is_none()) {
-            self.update_node(node.id, |node| node.description.cluster_version = CLUSTER_VERSION);
-        }
         self
     }
 

@@ -2,7 +2,6 @@
 
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_LABEL, Stored};
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, Workload};
@@ -10,6 +9,7 @@ use skep_proto::model::kube::order::{Members, Order};
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::pod::PodContainer;
 use skep_proto::model::secret::SecretData;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Document, DocumentId, Labels, Meta, NodeId, ServiceId, ServiceMode, ServiceSpec};
 
 use super::World;

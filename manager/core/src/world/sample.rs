@@ -4,10 +4,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::{ManagerMembership, NodeState};
 use skep_proto::model::service::{Endpoint, PreviousSpec};
 use skep_proto::model::status::{Reason, legacy};
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{
     Annotations, Availability, ContainerSpec, Document, Meta, Network, Node, NodeDescription, NodeId, NodeRole,
     NodeSpec, Service, ServiceId, ServiceMode, ServiceSpec, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use skep_proto::model::NodeId;
 use skep_proto::model::doctor::Check;
+use skep_proto::model::version::{OLDEST_RELEASE, Outdated};
 use tokio::time::Instant;
 
 /// So many lost sessions are a link that flaps.
@@ -32,6 +33,8 @@ pub enum Refusal {
          --force-new-cluster` there"
     )]
     Ahead,
+    #[error("{}", Outdated)]
+    Outdated,
 }
 
 #[derive(Debug)]
@@ -108,9 +111,14 @@ impl Troubles {
                     "to continue with the managers' state, check the clock of one and run `skep swarm init \
                      --force-new-cluster` there",
                 ),
+                Refusal::Outdated => Check::failed(
+                    "release",
+                    format!("it refuses {who}, which runs a release before {OLDEST_RELEASE}"),
+                    "run `skep cluster upgrade`, or replace the programs there and restart the daemon",
+                ),
             })
         };
-        [Refusal::Unknown, Refusal::Ahead].into_iter().filter_map(check).collect()
+        [Refusal::Unknown, Refusal::Ahead, Refusal::Outdated].into_iter().filter_map(check).collect()
     }
 }
 

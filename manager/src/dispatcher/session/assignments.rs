@@ -116,7 +116,7 @@ impl AssignmentSet {
             self.diff_networks(view, dirty, &mut out);
         }
         if dirty.pod_documents || changes.networks_changed || dirty.nodes.contains(&self.node) {
-            self.namespaces.diff(view, self.node, &self.subscriptions.networks, &mut out);
+            self.namespaces.diff(view, &self.subscriptions.networks, &mut out);
         }
         self.diff_services(directory, dirty, changes, &mut out);
         self.diff_tasks(view, dirty, drains, &mut out);

@@ -8,7 +8,6 @@ use prost::Message as _;
 use skep_core::gateway::orders;
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::{GatewayChange, NodeGateway};
 use skep_proto::model::{DocumentId, NodeId, Service, ServiceId};
 use skep_wire::gateway as wire;
@@ -32,10 +31,8 @@ pub struct SentGateway {
 impl SentGateway {
     pub fn diff(&mut self, directory: &Directory, node: NodeId, dirty: &DirtyKeys) -> Vec<GatewayChange> {
         let view = &*directory.view;
-        // With the upgrade of the last manager, routes that were stored earlier take effect.
         let may_differ = dirty.all || dirty.cluster || !(dirty.nodes.is_empty() && dirty.services.is_empty());
-        let is_able = || view.node(node).is_some_and(|node| node.supports(Feature::Gateway));
-        if (!may_differ && dirty.gateway_documents.is_empty()) || !is_able() {
+        if !may_differ && dirty.gateway_documents.is_empty() {
             return Vec::new();
         }
         let (mut out, settings) = (Vec::new(), view.gateway_of(node).map(Arc::new));

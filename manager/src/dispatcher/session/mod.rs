@@ -23,6 +23,7 @@ use skep_identity::Identity;
 use skep_proto::chain;
 use skep_proto::model::node::{LEFT, NodeProblem};
 use skep_proto::model::session::{AgentMessage, Hello, ManagerMessage, OpenStream, StatusReport, Welcome};
+use skep_proto::model::version::OLDEST_VERSION;
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState, TaskId, TaskState, Timestamp};
 use skep_wire::convert::into_messages;
 use skep_wire::session as wire;
@@ -101,6 +102,9 @@ impl AgentSession {
             let known = node.as_ref().and_then(|node| node.address).or(hello.description.data_path.first().copied());
             self.address = known.unwrap_or(self.address);
         }
+        if hello.description.cluster_version < OLDEST_VERSION {
+            return self.dismiss(Refusal::Outdated, &mut *outbound).await;
+        }
         let Some(node) = node else { return self.refuse(&hello, &mut *outbound).await };
         if let Some(to) = self.serving.better_manager(node.id, hello.instance) {
             let _ = send(&self.serving, &mut *outbound, ManagerMessage::Redirect { to: Some(to) }).await;
@@ -160,6 +164,10 @@ impl AgentSession {
             let _ = send(&self.serving, outbound, ManagerMessage::Redirect { to }).await;
             return Ended::Behind;
         };
+        self.dismiss(why, outbound).await
+    }
+
+    async fn dismiss(&self, why: Refusal, outbound: &mut dyn Outbound) -> Ended {
         lock(&self.serving.troubles).refuse(self.peer.node, why, self.address, Instant::now());
         let _ = send(&self.serving, outbound, ManagerMessage::Dismissed { reason: why.to_string() }).await;
         Ended::Refused(why)

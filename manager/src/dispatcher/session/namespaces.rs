@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::labels::NETWORK_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::AssignmentChange;
 use skep_proto::model::{NetworkId, NodeId, Version};
@@ -27,19 +26,11 @@ enum Sent {
 impl SentNamespaces {
     /// A node with pods gets all namespaces, because its pods may connect to those of any other. Other nodes
     /// get those with frontends.
-    pub fn diff(
-        &mut self,
-        view: &dyn ClusterView,
-        node: NodeId,
-        networks: &BTreeSet<NetworkId>,
-        out: &mut Vec<AssignmentChange>,
-    ) {
+    pub fn diff(&mut self, view: &dyn ClusterView, networks: &BTreeSet<NetworkId>, out: &mut Vec<AssignmentChange>) {
         let mut networks = networks.iter().filter_map(|id| view.network(*id));
         let has_pods = networks.any(|network| network.spec.annotations.labels.contains_key(NETWORK_LABEL));
-        let feature = if has_pods { Feature::PodDetails } else { Feature::Backends };
-        let is_able = view.node(node).is_some_and(|node| node.supports(feature));
         let mut before = std::mem::take(&mut self.0);
-        for document in if is_able { view.namespaces() } else { Vec::new() } {
+        for document in view.namespaces() {
             let (name, version) = (document.namespace(), document.meta.version);
             let mut sent = before.remove(name);
             if sent != Some(Sent::Version(version)) && (has_pods || sent != Some(Sent::Skipped(version))) {

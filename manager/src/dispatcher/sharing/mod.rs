@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_proto::model::NodeId;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::session::ManagerPeer;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -53,8 +52,7 @@ struct Sent {
 impl Serving {
     /// The other managers if the cluster is large, otherwise none.
     pub(super) fn choose_partners(&self, directory: &Directory) {
-        let is_shared =
-            directory.peers.all.len() > self.timing.unshared_nodes && directory.view.supports(Feature::SharedSessions);
+        let is_shared = directory.peers.all.len() > self.timing.unshared_nodes;
         let mut partners = if is_shared { directory.peers.managers() } else { Vec::new() };
         partners.retain(|manager| manager.node != self.managers.own());
         self.partners.send_if_modified(|known| std::mem::replace(known, partners.clone()) != partners);

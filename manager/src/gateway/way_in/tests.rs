@@ -6,7 +6,6 @@ use skep_backend::way_in::{Records, Update};
 use skep_core::world::World;
 use skep_proto::labels::PUBLIC_ADDRESS_LABEL;
 use skep_proto::model::doctor::TUNNEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::gateway::GatewaySettings;
 use skep_proto::model::node::NodeProblem;
 use skep_proto::model::way_in::{HostRecords, Obstacle, RecordSettings};
@@ -60,11 +59,11 @@ fn a_gateway_without_its_daemon_is_the_last_resort() {
 
 #[test]
 fn private_addresses_need_consent_and_drained_nodes_are_left_out() {
-    let mut world = World::new().nodes(3).with_manager().upgraded();
+    let mut world = World::new().nodes(3).with_manager();
     world.add_service("shop", ServiceMode::Replicated { replicas: 1 }, |spec| {
         spec.annotations.labels.insert("skep.route".into(), "shop.example.com".into());
     });
-    let id = world.add_node("edge", |node| node.description.cluster_version = Feature::WayIn.version());
+    let id = world.add_node("edge", |_| {});
     let private = IpAddr::from([10, 0, 0, 1]);
     let published = |world: &World| {
         gateways::candidates(&world.view()).into_iter().find(|one| one.node == id).map(|one| one.published)
@@ -87,7 +86,7 @@ fn private_addresses_need_consent_and_drained_nodes_are_left_out() {
 
 #[test]
 fn a_host_loses_the_gateways_that_cannot_reach_its_tasks() {
-    let mut world = World::new().nodes(3).with_manager().upgraded();
+    let mut world = World::new().nodes(3).with_manager();
     let shop = world.add_service("shop", ServiceMode::Replicated { replicas: 1 }, |spec| {
         spec.annotations.labels.insert("skep.route".into(), "shop.example.com".into());
     });

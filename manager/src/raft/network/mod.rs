@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use skep_proto::model::version::{CLUSTER_VERSION, Outdated};
 use skep_rpc::raft::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::Status;
@@ -30,6 +31,11 @@ pub const MESSAGE_LIMIT: usize = 4 << 20;
 const TO: &str = "skep-raft-to";
 const FROM: &str = "skep-raft-from";
 const CLUSTER: &str = "skep-cluster";
+/// The cluster version of the caller. Releases before 0.7.0 send none.
+const VERSION: &str = "skep-version";
+/// Ends the cluster's id in calls to a member that was outdated when it was last seen. If it still is, it takes the
+/// call for one of another cluster, and so applies no entry by rules that it lacks.
+const IF_UPGRADED: char = '+';
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot dial manager {id} at {address}: {reason}")]
@@ -46,6 +52,9 @@ pub struct ConnectError {
 pub trait Connector: Send + Sync + 'static {
     /// Creates a channel to the manager `id`.
     fn connect(&self, id: RaftId, peer: &Peer) -> Result<Channel, ConnectError>;
+
+    /// Whether the manager `id` ran a release that is too old when it last described itself.
+    fn was_outdated(&self, id: RaftId) -> bool;
 }
 
 /// An endpoint for `uri` (`http://host:port`; the connector adds TLS) with keepalive and timeouts for Raft.
@@ -138,9 +147,21 @@ impl Links {
         let metadata = request.metadata_mut();
         metadata.insert(TO, to.into());
         metadata.insert(FROM, self.from.into());
-        let cluster = MetadataValue::try_from(&*self.cluster).expect("hexadecimal digits are valid metadata");
-        metadata.insert(CLUSTER, cluster);
+        metadata.insert(VERSION, CLUSTER_VERSION.into());
+        let mut cluster = self.cluster.to_string();
+        if self.connector.was_outdated(to) {
+            cluster.push(IF_UPGRADED);
+        }
+        metadata.insert(CLUSTER, MetadataValue::try_from(cluster).expect("hexadecimal digits are valid metadata"));
         request
+    }
+
+    /// Refuses the call of a member whose release is too old.
+    fn check_version(&self, metadata: &MetadataMap, caller: RaftId) -> Result<(), Status> {
+        if !metadata.contains_key(VERSION) && self.connector.was_outdated(caller) {
+            return Err(Status::failed_precondition(Outdated.to_string()));
+        }
+        Ok(())
     }
 }
 
@@ -148,7 +169,7 @@ impl Links {
 fn check_addressee(metadata: &MetadataMap, me: RaftId, cluster: &str) -> Result<RaftId, Status> {
     let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
     let number = |key: &str| text(key).and_then(|value| value.parse::<RaftId>().ok());
-    if text(CLUSTER) != Some(cluster) {
+    if text(CLUSTER).map(|id| id.trim_end_matches(IF_UPGRADED)) != Some(cluster) {
         return Err(Status::failed_precondition("this manager belongs to another cluster"));
     }
     match number(TO) {

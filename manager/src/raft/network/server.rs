@@ -33,7 +33,9 @@ impl Service {
     }
 
     fn check<T>(&self, request: &Request<T>) -> Result<RaftId, Status> {
-        check_addressee(request.metadata(), self.shared.id, &self.cluster)
+        let caller = check_addressee(request.metadata(), self.shared.id, &self.cluster)?;
+        self.shared.links.check_version(request.metadata(), caller)?;
+        Ok(caller)
     }
 }
 

@@ -175,11 +175,6 @@ impl Route {
     pub fn needs_dns(&self) -> bool {
         self.tls == Tls::Acme && self.host.starts_with('*')
     }
-
-    /// Whether a release before `Feature::RouteFilters` misreads its labels: as further routes, or as none at all.
-    pub fn needs_filters_version(&self) -> bool {
-        self.filters.is_some() || self.needs_dns()
-    }
 }
 
 impl From<Route> for RouteAddress {

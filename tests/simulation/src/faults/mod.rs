@@ -12,9 +12,9 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::Departure;
 use skep_proto::model::standby::LEASE_WAIT;
+use skep_proto::model::version::CLUSTER_VERSION;
 use strike::Strike;
 use turmoil::Sim;
 

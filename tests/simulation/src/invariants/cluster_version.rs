@@ -1,6 +1,7 @@
 //! The cluster version never falls: what a version has stored needs that version's rules.
 
 use anyhow::ensure;
+use skep_proto::model::version::OLDEST_VERSION;
 
 use super::Invariant;
 use crate::observed::Observed;
@@ -13,10 +14,10 @@ impl Invariant for ClusterVersion {
         "the cluster version never falls"
     }
 
-    fn on_state(&mut self, world: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
+    fn on_state(&mut self, _: &World, before: &Observed, after: &Observed) -> anyhow::Result<()> {
         let (before, after) = (before.cluster_version(), after.cluster_version());
-        ensure!(before <= after, "it was {before}, and is {after}");
-        ensure!(before > 0 || world.forgotten == 0, "a recovered cluster has begun with version 0");
+        ensure!(before <= after, "it was {before:?}, and is {after:?}");
+        ensure!(after.is_none_or(|version| version >= OLDEST_VERSION), "it is {after:?}");
         Ok(())
     }
 }

@@ -8,7 +8,6 @@ use skep_backend::control::LocalState;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::autoscale::Autoscale;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::release::Release;
 use skep_proto::model::standby::Lag;
@@ -82,7 +81,7 @@ fn is_converted(state: &Observed) -> anyhow::Result<()> {
     };
     for Annotations { name, labels } in state.configs().values().map(|config| &config.spec.annotations) {
         let stack = labels.get(STACK_LABEL).filter(|_| labels.contains_key(REVISION_LABEL));
-        ensure!(!state.supports(Feature::WholeReleases) || stack.is_none_or(|own| is_open(own)), "{name} is a config");
+        ensure!(stack.is_none_or(|own| is_open(own)), "{name} is a config");
     }
     Ok(())
 }

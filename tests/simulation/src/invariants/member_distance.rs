@@ -7,7 +7,6 @@ use anyhow::ensure;
 use skep_core::view::View;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::finding::Object;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::{Availability, Node, NodeId, NodeState, Task, TaskState, Timestamp};
@@ -57,7 +56,7 @@ impl Invariant for MemberDistance {
 
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
         let Some(state) = &world.state else { return Ok(()) };
-        if !world.is_settled || sys::elapsed().subsec_nanos() != 0 || !state.supports(Feature::Members) {
+        if !world.is_settled || sys::elapsed().subsec_nanos() != 0 {
             return Ok(());
         }
         let mut nodes = BTreeMap::<_, Vec<_>>::new();
@@ -86,7 +85,6 @@ fn is_wanted(task: &Task) -> bool {
 fn available(state: &Observed) -> impl Iterator<Item = &Node> {
     state.nodes().values().map(|node| &**node).filter(|node| {
         (node.state, node.spec.availability) == (NodeState::Ready, Availability::Active)
-            && node.supports(Feature::Members)
             && !node.is_shutting_down()
             && !node.is_full()
             && node.description.problems().is_empty()

@@ -72,7 +72,7 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
         Box::<same_state::SameState>::default(),
         Box::new(one_owner::OneOwner),
         Box::<one_task_per_slot::OneTaskPerSlot>::default(),
-        Box::<one_holder::OneHolder>::default(),
+        Box::new(one_holder::OneHolder),
         Box::new(one_address::OneAddress),
         Box::<member_distance::MemberDistance>::default(),
         Box::<one_start::OneStart>::default(),

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::ensure;
 use skep_network::plan::change::Backends;
 use skep_network::plan::pods::Pods;
-use skep_proto::model::feature::Feature;
 
 use super::Invariant;
 use crate::situation::Situation;
@@ -21,7 +20,7 @@ impl Invariant for OneAddress {
     }
 
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
-        let is_due = world.state.as_ref().is_some_and(|state| state.supports(Feature::Members));
+        let is_due = world.state.is_some();
         if !is_due || sys::elapsed().subsec_nanos() != 0 {
             return Ok(());
         }

@@ -7,7 +7,6 @@ use anyhow::ensure;
 use skep_backend::state::ClusterState;
 use skep_core::view::View;
 use skep_proto::model::TaskId;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order::Order;
 
 use super::Invariant;
@@ -19,12 +18,7 @@ use crate::trace;
 use crate::work::specs::stateful_set_of;
 use crate::world::World;
 
-#[derive(Default)]
-pub struct OneHolder {
-    /// Tasks of a time when a manager of an earlier release replaced any lost task, or when a node from before 0.3.0
-    /// made a StatefulSet an ordinary service.
-    unprotected: BTreeSet<TaskId>,
-}
+pub struct OneHolder;
 
 impl Invariant for OneHolder {
     fn name(&self) -> &'static str {
@@ -32,14 +26,6 @@ impl Invariant for OneHolder {
     }
 
     fn on_state(&mut self, _: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
-        if !state.supports(Feature::Members) {
-            self.unprotected.extend(state.tasks().map(|task| task.id));
-        }
-        if state.nodes().values().any(|node| !node.supports(Feature::PodDetails)) {
-            let ordinary = state.services().values().filter(|service| Order::of(&service.spec).members.is_none());
-            self.unprotected
-                .extend(ordinary.flat_map(|service| state.tasks_of_service(service.id)).map(|task| task.id));
-        }
         let view = View(state.shared());
         if state.services().values().any(|service| !view.held_members(service.id).is_empty()) {
             trace::reach(Situation::MemberHeld);
@@ -50,10 +36,7 @@ impl Invariant for OneHolder {
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Started(unit) = deed else { return Ok(()) };
         // Restored managers do not know the tasks that have started since their backup.
-        if stateful_set_of(&unit.spec.service_name).is_none()
-            || self.unprotected.contains(&unit.task.id)
-            || lock(&world.ledger).is_rewound
-        {
+        if stateful_set_of(&unit.spec.service_name).is_none() || lock(&world.ledger).is_rewound {
             return Ok(());
         }
         // The operator who removes a node says that it is off.
@@ -63,13 +46,7 @@ impl Invariant for OneHolder {
                     continue;
                 }
                 let is_frozen = volumes_of(&other.spec.task).any(|name| host.containers.disk.is_frozen(name));
-                ensure!(
-                    is_frozen || self.unprotected.contains(&other.task.id),
-                    "{} {deed}, which {} runs as {}",
-                    machine.name,
-                    host.name,
-                    other.task.id
-                );
+                ensure!(is_frozen, "{} {deed}, which {} runs as {}", machine.name, host.name, other.task.id);
             }
         }
         Ok(())

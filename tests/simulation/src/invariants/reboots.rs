@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::ensure;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::{Task, TaskId, TaskState};
 
 use super::Invariant;
@@ -37,7 +36,7 @@ impl Invariant for Reboots {
             *time += after.now().since(before.now()).min(GAP);
             ensure!(*time <= LIMIT, "task {id} has outlived the failover of its stack");
         }
-        for old in before.volumes().values().filter(|_| before.supports(Feature::Reboots)) {
+        for old in before.volumes().values() {
             let has_lost = old.recovery.as_ref().is_some_and(|recovery| recovery.lost.is_some())
                 && after.volumes().get(old.id).is_some_and(|new| new.owner != old.owner);
             let Some(stack) = old.gathered_with().filter(|_| has_lost) else { continue };

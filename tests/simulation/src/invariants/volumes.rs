@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::{Task, TaskId, TaskState};
 
 use super::Invariant;
@@ -24,8 +23,6 @@ use crate::world::World;
 pub struct Volumes {
     /// The machine with the data of each volume.
     homes: BTreeMap<String, String>,
-    /// Tasks of a time when some manager was of a release that knows nothing of volumes.
-    unprotected: BTreeSet<TaskId>,
     /// Tasks that were frozen when another one started with their volume.
     failed_over: BTreeSet<(String, TaskId)>,
     /// The next state is the first of a recovered cluster.
@@ -49,11 +46,6 @@ impl Invariant for Volumes {
         for old in before.volumes().values() {
             let epoch = state.volumes().get(old.id).map_or(old.epoch, |new| new.epoch);
             ensure!(epoch >= old.epoch, "the epoch of {} fell", old.name());
-        }
-        if !state.supports(Feature::Volumes) {
-            self.homes.clear();
-            self.unprotected.extend(state.tasks().map(|task| task.id));
-            return Ok(());
         }
         let is_wanted = |task: &Task| {
             let service = task.service.and_then(|id| state.services().get(id));
@@ -90,17 +82,13 @@ impl Invariant for Volumes {
             let home = self.homes.get(volume).unwrap_or(here).clone();
             let (found, writes) = machine.containers.disk.found_by(task, volume);
             let latest = world.machines.iter().find(|one| one.name == home).and_then(|one| writes.get(&one.address));
-            let is_protected = !self.unprotected.contains(&task);
             if let Some(known) = self.homes.get_mut(volume) {
                 let wanted = latest.copied().map(Content::Written);
                 if matches!(found, Content::Recovered(_)) || wanted.map_or(home == *here, |wanted| wanted == found) {
                     known.clone_from(here);
-                } else if is_protected {
+                } else {
                     bail!("task {task} found {found:?} in {volume} on {here}, but {home} has {wanted:?}");
                 }
-            }
-            if !is_protected {
-                continue;
             }
             for host in world.machines.iter().filter(|host| [here, &home].contains(&&host.name)) {
                 for other in host.containers.running().iter().filter(|other| other.task.id != task) {

@@ -8,7 +8,6 @@ use rand::rngs::StdRng;
 use skep_backend::{ControlError, Swarm};
 use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
 use skep_proto::model::{
     Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Task, TaskState, Version,
@@ -86,18 +85,14 @@ impl Client {
             let spec = NetworkSpec { annotations: named(name), driver, ..NetworkSpec::default() };
             is_done(self.control.create_network(spec).await.map(drop))?;
         }
-        let is_current = |node: &Arc<Node>| node.supports(Feature::Compose);
-        let has_storage = self.control.current_state().await?.nodes().iter().all(is_current);
-        for name in ["web", "db"].into_iter().chain(specs::SHARING.into_iter().filter(|_| has_storage)) {
+        for name in ["web", "db"].into_iter().chain(specs::SHARING) {
             let mut spec = specs::service(name, None, &mut self.rng);
             spec.endpoint.take_if(|_| name != "web");
             is_done(self.control.create_service(spec).await.map(drop))?;
         }
         // Members that only an operation creates would rarely meet a fault of their node.
         let nodes = self.control.current_state().await?.nodes();
-        if nodes.iter().all(|node| node.supports(Feature::Members)) {
-            self.apply_workload(specs::STATEFUL_SETS[0], Some(nodes.len() - 1)).await?;
-        }
+        self.apply_workload(specs::STATEFUL_SETS[0], Some(nodes.len() - 1)).await?;
         Ok(())
     }
 

@@ -26,8 +26,6 @@ pub enum Flaw {
 }
 
 pub struct Project<'a> {
-    /// Whether all nodes know stacks. Earlier releases get the web server and the worker alone.
-    pub is_current: bool,
     pub has_database: bool,
     pub flaws: &'a [Flaw],
 }
@@ -49,22 +47,20 @@ impl Project<'_> {
         if worker == Program::Crashes || rng.random() {
             services["worker"] = json!({"image": specs::image(worker, rng), "restart": "always"});
         }
-        if self.is_current {
-            let database = self.has_database.then(|| pick(&DATABASES, rng));
-            if let Some(name) = database {
-                services[name] = self.database(rng);
-                services["web"]["depends_on"][name] = json!({"condition": "service_started"});
-            }
-            let migration = self.one_off(Flaw::FailingMigration, rng);
-            if rng.random() {
-                services["web"]["x-pre-deploy"] = json!({"image": migration, "command": "migrate"});
-            } else {
-                services[MIGRATE] = json!({"image": migration, "depends_on": Vec::from_iter(database)});
-                services["web"]["depends_on"][MIGRATE] = json!({"condition": "service_completed_successfully"});
-            }
-            if self.flaws.contains(&Flaw::FailingReport) || rng.random_ratio(1, 4) {
-                services[REPORT] = json!({"image": self.one_off(Flaw::FailingReport, rng), "restart": "no"});
-            }
+        let database = self.has_database.then(|| pick(&DATABASES, rng));
+        if let Some(name) = database {
+            services[name] = self.database(rng);
+            services["web"]["depends_on"][name] = json!({"condition": "service_started"});
+        }
+        let migration = self.one_off(Flaw::FailingMigration, rng);
+        if rng.random() {
+            services["web"]["x-pre-deploy"] = json!({"image": migration, "command": "migrate"});
+        } else {
+            services[MIGRATE] = json!({"image": migration, "depends_on": Vec::from_iter(database)});
+            services["web"]["depends_on"][MIGRATE] = json!({"condition": "service_completed_successfully"});
+        }
+        if self.flaws.contains(&Flaw::FailingReport) || rng.random_ratio(1, 4) {
+            services[REPORT] = json!({"image": self.one_off(Flaw::FailingReport, rng), "restart": "no"});
         }
         let settings = json!({"content": rng.random_range(0..3).to_string()});
         json!({"services": services, "configs": {"settings": settings}, "volumes": {"data": null}})

@@ -7,7 +7,6 @@ use rand::seq::IndexedRandom;
 use serde_json::json;
 use skep_proto::labels::BACKUP_LABEL;
 use skep_proto::model::backup::BackupList;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{Restore, Work};
 use skep_proto::model::transfer::MoveRequest;
 use skep_stack::{StackError, protection};
@@ -28,9 +27,6 @@ impl Client {
     }
 
     pub(super) async fn protect_stack(&mut self) -> Result<(), StackError> {
-        if !self.control.state().nodes().iter().all(|node| node.supports(Feature::StackProtection)) {
-            return Ok(());
-        }
         self.add_target().await?;
         if self.stacks().revisions(PROTECTED).await?.is_empty() {
             let image = specs::image(Program::GOOD[0], &mut self.rng);

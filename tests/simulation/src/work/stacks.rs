@@ -8,7 +8,6 @@ use rand::RngExt;
 use skep_backend::ControlError;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_stack::{Answer, Request, Revision, StackError, Stacks};
 
@@ -81,13 +80,12 @@ impl Client {
     }
 
     fn request(&mut self, last: Option<&Revision>, flaws: &[Flaw]) -> Request {
-        let is_current = self.control.state().nodes().iter().all(|node| node.supports(Feature::Stacks));
         // The database comes and goes, but most files are like the one before.
         let had_database = lock(&self.ledger).has_database.unwrap_or_else(|| self.rng.random_ratio(2, 3));
         let changes = self.rng.random_ratio(1, 6);
         let has_database = had_database != changes || flaws.iter().any(|flaw| flaw.needs_database());
         lock(&self.ledger).has_database = Some(has_database);
-        let text = Project { is_current, has_database, flaws }.file(&mut self.rng).to_string();
+        let text = Project { has_database, flaws }.file(&mut self.rng).to_string();
         let directory = pick(&["/home/site", "/ci/site"], &mut self.rng);
         request(STACK, directory, text, last)
     }

@@ -5,10 +5,10 @@ mod updates;
 use skep_cluster::admission::Review;
 use skep_cluster::admission::ServiceUpdate;
 use skep_proto::labels::VOLUME_POLICY_LABEL;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::{ManagerMembership, WireGuard};
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::task::Platform;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{ServiceId, ServiceMode, ServiceSpec};
 
 use super::refusal::to_control_error;

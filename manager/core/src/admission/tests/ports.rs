@@ -1,4 +1,3 @@
-use skep_proto::model::feature::Feature;
 use skep_proto::model::listener::Listener;
 
 use super::*;
@@ -74,12 +73,10 @@ fn a_database_on_all_addresses_is_warned_of() {
 }
 
 #[test]
-fn a_port_on_one_address_needs_every_node_and_a_node_with_that_address() {
+fn a_port_on_one_address_needs_a_node_with_that_address() {
     let mut world = cluster();
     let notes = write(&mut world, spec("a", "127.0.0.1:1:1 203.0.113.9:2:2")).unwrap().notes;
     assert!(notes.len() == 1 && notes[0].contains("203.0.113.9"), "{notes:?}");
-    world.add_node("old", |node| node.description.cluster_version = Feature::Compose.version() - 1);
-    expect(&mut world, spec("b", "127.0.0.1:3:1"), Err("the node old runs a release"));
 }
 
 #[test]

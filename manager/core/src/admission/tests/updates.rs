@@ -1,6 +1,5 @@
 use skep_cluster::ControlError;
 use skep_proto::model::Service;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::order;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::task::NetworkAttachmentSpec;
@@ -36,13 +35,8 @@ fn a_requested_rollback_is_reported_for_services_and_not_for_jobs() {
 }
 
 /// Updates a new service in a cluster of this version, once for each change.
-fn updated(version: u32, changes: &[&dyn Fn(&mut ServiceSpec)]) -> Result<ServiceSpec, ControlError> {
+fn updated(changes: &[&dyn Fn(&mut ServiceSpec)]) -> Result<ServiceSpec, ControlError> {
     let mut world = World::new().nodes(1);
-    world.add_node("manager", |node| {
-        let address = "192.0.2.1:2377".parse().unwrap();
-        node.manager = Some(skep_proto::model::node::ManagerMembership { raft_id: 1, address });
-        node.description.cluster_version = version;
-    });
     let id = world.add_service("web", ServiceMode::Replicated { replicas: 1 }, |_| {});
     let mut service = (*world.service(id).unwrap()).clone();
     for change in changes {
@@ -57,29 +51,24 @@ fn updated(version: u32, changes: &[&dyn Fn(&mut ServiceSpec)]) -> Result<Servic
 #[test]
 fn the_default_tag_is_no_change() {
     let image = |name: &'static str| move |spec: &mut ServiceSpec| spec.task.containers[0].image = name.into();
-    let after = |next| updated(12, &[&image("app"), &image(next)]).unwrap().task.containers[0].image.clone();
+    let after = |next| updated(&[&image("app"), &image(next)]).unwrap().task.containers[0].image.clone();
     assert_eq!(["app:latest", "app:2"].map(after), ["app", "app:2"]);
 }
 
 #[test]
-fn an_order_is_stored_so_that_all_managers_read_it_and_outlives_an_update_by_docker() {
+fn an_order_outlives_an_update_by_docker() {
     let wanted = order::Order { partition: Some(2), ..order::Order::default() };
     let plan = |spec: &mut ServiceSpec| {
         spec.annotations.labels.insert("skep.kubernetes".into(), "StatefulSet a/web".into());
         spec.order = Some(wanted);
     };
-    for (version, field, label) in [(9, None, Some("2")), (Feature::TaskOrder.version(), Some(wanted), None)] {
-        let spec = updated(version, &[&plan, &|_| {}]).unwrap();
-        let stored = spec.annotations.labels.get("io.skep.partition").map(String::as_str);
-        assert_eq!((order::Order::of(&spec), spec.order, stored), (wanted, field, label));
-    }
+    assert_eq!(updated(&[&plan, &|_| {}]).unwrap().order, Some(wanted));
 }
 
 #[test]
 fn labels_are_stored_in_their_plain_form_and_mistakes_are_refused() {
-    let with = |key: &str, value: &str| {
-        updated(Feature::TaskOrder.version(), &[&|spec| drop(spec.annotations.labels.insert(key.into(), value.into()))])
-    };
+    let with =
+        |key: &str, value: &str| updated(&[&|spec| drop(spec.annotations.labels.insert(key.into(), value.into()))]);
     assert_eq!(with("skep.backup.timeout", "1d").unwrap().annotations.labels["skep.backup.timeout"], "24h");
     assert!(with("skep.rebalance", "often").unwrap_err().to_string().contains("is auto or once"));
     assert!(with("skep.route.allowlist", "192.0.2.0/24").unwrap_err().to_string().contains("skep.route.allow?"));
@@ -88,7 +77,7 @@ fn labels_are_stored_in_their_plain_form_and_mistakes_are_refused() {
 #[test]
 fn a_fixed_address_is_that_of_each_task_of_its_service_and_of_nothing_else() {
     let mut world = World::new();
-    world.add_node("a", |node| node.description.cluster_version = Feature::Compose.version());
+    world.add_node("a", |_| {});
     let network = world.add_network("net");
     world.settle();
     let on = |address: Option<&str>| {

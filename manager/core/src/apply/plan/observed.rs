@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::kube::applied::AppliedPods;
-use skep_proto::model::same_tasks::keeps_tasks;
+use skep_proto::model::same_tasks::Comparison;
 use skep_proto::model::stack::plan::Difference;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{FileKind, NetworkSpec, Node, NodeId, ServiceSpec};
@@ -49,7 +49,7 @@ pub struct Observed {
 impl Observed {
     /// Whether the cluster replaces the tasks of a service for this difference.
     pub fn replaces_tasks(&self, Difference { old, new }: &Difference) -> bool {
-        !keeps_tasks(old, new, |_| true, |network| self.open_networks.contains(network))
+        !Comparison::CURRENT.keeps_tasks(old, new, |network| self.open_networks.contains(network))
     }
 }
 

@@ -1,8 +1,8 @@
 use skep_proto::model::container::{Mount, MountKind};
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{PreviousSpec, UpdateConfig, UpdateOrder, UpdateState};
 use skep_proto::model::status::{ContainerRun, PodContainerStatus, PodStatus};
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{NodeState, ServiceId, ServiceMode, ServiceSpec, Task, TaskStatus};
 
 use super::*;

@@ -16,7 +16,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// One member, and its task.
 fn member() -> (World, ServiceId, Task) {
-    let mut world = World::new().nodes(3).with_manager().upgraded();
+    let mut world = World::new().nodes(3).with_manager();
     let id = world.add_members("shop/db", 1, |_| {});
     world.settle();
     let task = world.running(id).remove(0);
@@ -150,14 +150,14 @@ fn a_lost_task_that_was_only_prepared_holds_nothing() {
 }
 
 #[test]
-fn a_task_that_an_earlier_release_has_replaced_holds_nothing() {
+fn a_task_that_was_replaced_before_it_became_a_member_holds_nothing() {
     let (mut world, id, first) = member();
-    let manager = world.view().managers().next().unwrap().id;
-    world.update_node(manager, |node| node.description.cluster_version = 16);
+    let order = world.service(id).unwrap().spec.order;
+    world.update_service(id, |service| service.spec.order = None);
     set_state(&mut world, first.node, NodeState::Down);
     assert_eq!(holders(&world).len(), 2);
     let second = world.running(id);
-    world.update_node(manager, |node| node.description.cluster_version = 17);
+    world.update_service(id, |service| service.spec.order = order);
     world.pass(MINUTE);
     assert_eq!((holders(&world), world.running(id)), (vec![second[0].id], second));
 }

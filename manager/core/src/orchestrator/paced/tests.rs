@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use skep_proto::labels::OBJECT_LABEL;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::Amount;
 use skep_proto::model::kube::order::{Members, Order, PAUSED, Pace};
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::service::{UpdateConfig, UpdateOrder, UpdateState};
 use skep_proto::model::status::TaskPhase;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Availability, NodeState, ServiceId, ServiceMode, ServiceSpec, Task, TaskState, TaskStatus};
 
 use crate::orchestrator::revision;

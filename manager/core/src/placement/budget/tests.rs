@@ -1,9 +1,9 @@
 //! Expected values are those of Kubernetes' "Disruptions" and "Specifying a Disruption Budget for your Application".
 
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::budget::{Amount, Budget};
 use skep_proto::model::service::{UpdateConfig, UpdateOrder};
 use skep_proto::model::status::TaskPhase;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Availability, NodeId, ServiceId, ServiceSpec, Task, TaskState, TaskStatus};
 
 use crate::orchestrator::irreplaceable::why_kept;

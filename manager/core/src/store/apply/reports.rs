@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use skep_proto::model::TaskState;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::status::legacy;
 
 use super::{Context, Extra};
@@ -82,7 +81,7 @@ impl State {
     fn update_error(&mut self, context: &mut Context<'_>, task: TaskRef, mut row: TaskRow, observed: &Observed<'_>) {
         let mut extra = self.extra_of(task.handle());
         let is_known = observed.error == extra.error && observed.codes.reason == extra.codes.reason;
-        if observed.error.is_empty() || is_known || !self.supports(Feature::LateErrors) {
+        if observed.error.is_empty() || is_known || !self.rules().records_late_errors {
             return;
         }
         (extra.error, extra.codes.reason) = (observed.error.to_owned(), observed.codes.reason.clone());
@@ -100,13 +99,13 @@ impl State {
     ) {
         let mut extra = self.extra_of(task.handle());
         let is_known = observed.message == extra.message && observed.codes.pod == extra.codes.pod;
-        // An entry without codes must have the same effect as on a manager of version 0.3.0.
+        // Stored entries may have no codes.
         let is_of_pod = || !observed.codes.pod.is_empty() || legacy::pod_status(observed.message).is_some();
-        if !self.supports(Feature::PodDetails) || is_known || !is_of_pod() {
+        if !self.rules().records_pod_statuses || is_known || !is_of_pod() {
             return;
         }
         // A rollout counts from the time at which a pod became ready.
-        if self.supports(Feature::Rollouts) && !self.is_ready(task.handle()) && observed.codes.is_ready() {
+        if self.rules().dates_readiness && !self.is_ready(task.handle()) && observed.codes.is_ready() {
             row.updated_ms = context.at.0;
         }
         (extra.message, extra.codes.pod) = (observed.message.to_owned(), observed.codes.pod.clone());

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::node::ManagerMembership;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Availability, NodeId, NodeState, ServiceId, ServiceMode, Task, TaskId, TaskState};
 
 use crate::store::Change;
@@ -38,7 +38,7 @@ fn pod(task: &Task) -> (TaskId, u32) {
 
 #[test]
 fn a_restarted_task_continues_its_pod_beyond_the_history() {
-    let (mut world, _) = world(Feature::PodRestarts.version());
+    let (mut world, _) = world(CLUSTER_VERSION);
     let id = world.add_service("web", ONE, |_| {});
     world.settle();
     let first = running(&world, id);
@@ -57,7 +57,7 @@ fn a_restarted_task_continues_its_pod_beyond_the_history() {
 
 #[test]
 fn a_task_that_could_not_be_started_is_no_restart() {
-    let (mut world, _) = world(Feature::PodRestarts.version());
+    let (mut world, _) = world(CLUSTER_VERSION);
     let id = world.add_service("web", ONE, |_| {});
     world.agents_run = false;
     world.settle();
@@ -81,7 +81,7 @@ fn an_update_a_removal_and_a_move_begin_another_pod() {
     let drain: Act =
         |world, _, task| world.update_node(task.node.unwrap(), |node| node.spec.availability = Availability::Drain);
     for act in [stop, update, lose, drain] {
-        let (mut world, _) = world(Feature::PodRestarts.version());
+        let (mut world, _) = world(CLUSTER_VERSION);
         let id = world.add_service("web", ONE, |_| {});
         world.settle();
         let before = fail(&mut world, id);
@@ -95,7 +95,7 @@ fn an_update_a_removal_and_a_move_begin_another_pod() {
 
 #[test]
 fn attempts_of_a_job_are_pods_of_their_own() {
-    let (mut world, _) = world(Feature::PodRestarts.version());
+    let (mut world, _) = world(CLUSTER_VERSION);
     let id = world.add_service("job", ServiceMode::ReplicatedJob { max_concurrent: 1, total_completions: 1 }, |_| {});
     world.settle();
     let again = fail(&mut world, id);
@@ -104,14 +104,14 @@ fn attempts_of_a_job_are_pods_of_their_own() {
 
 #[test]
 fn restarts_continue_to_be_counted_after_an_upgrade() {
-    let (mut world, manager) = world(Feature::PodRestarts.version() - 1);
+    let (mut world, manager) = world(2);
     let id = world.add_service("web", ONE, |_| {});
     world.settle();
     fail(&mut world, id);
     let old = fail(&mut world, id);
-    assert_eq!(pod(&old), (old.id, 2), "as earlier managers show it");
-    assert!(world.view().pods.is_empty(), "earlier managers can read the snapshot");
-    world.update_node(manager, |node| node.description.cluster_version = Feature::PodRestarts.version());
+    assert_eq!(pod(&old), (old.id, 2), "counted from the history");
+    assert!(world.view().pods.is_empty(), "version 2 has no records of pods");
+    world.update_node(manager, |node| node.description.cluster_version = CLUSTER_VERSION);
     assert_eq!(pod(&fail(&mut world, id)), (old.id, 3));
     world.view().check().unwrap();
 }

@@ -1,5 +1,3 @@
-use skep_proto::model::feature::Feature;
-use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::status::{Filter, FilterCount, PodContainerState, PodContainerStatus, Rejections, TaskPhase};
 use skep_proto::model::{ServiceId, ServiceMode};
 
@@ -9,13 +7,10 @@ use crate::store::snapshot;
 use crate::world::World;
 use crate::world::pods::details;
 
-/// A pod on a node that reports nothing by itself, and one that finds no node. The manager has this version.
-fn world(version: u32) -> (World, ServiceId) {
+/// A pod on a node that reports nothing by itself, and one that finds no node.
+fn world() -> (World, ServiceId) {
     let mut world = World::new();
-    world.add_node("m1", |node| {
-        node.manager = Some(ManagerMembership { raft_id: 1, address: "192.0.2.1:2377".parse().unwrap() });
-        node.description.cluster_version = version;
-    });
+    world.add_node("n1", |_| {});
     let id = world.add_service("web", ServiceMode::Replicated { replicas: 2 }, |spec| {
         details(spec);
         spec.task.placement.max_replicas = 1;
@@ -49,23 +44,8 @@ fn is_ready(world: &World, id: ServiceId) -> bool {
 }
 
 #[test]
-fn beside_an_earlier_manager_only_sentences_are_proposed_and_readers_get_codes() {
-    let (mut world, id) = world(Feature::StatusCodes.version() - 1);
-    assert!(world.view().explanations().map(|(.., why)| why.code.is_empty()).eq([true]));
-    let reason = Some(Reason::BindSourceMissing { path: "/srv/images".into() });
-    let status = TaskStatus { reason: reason.clone(), ..running(TaskPhase::Unready, 5) };
-    let change = report(&mut world, id, &status);
-    assert!(matches!(&change, Some(Change::Report { message, .. }) if message == "not ready"), "{change:?}");
-    let stored = placed(&world, id).status;
-    assert_eq!((stored.reason, stored.pod), (reason, Some(TaskPhase::Unready.into())));
-    assert_eq!(report(&mut world, id, &running(TaskPhase::Unready, 6)), None);
-    report(&mut world, id, &running(TaskPhase::Ready, 6));
-    assert!(is_ready(&world, id));
-}
-
-#[test]
 fn codes_are_stored_and_are_in_snapshots() {
-    let (mut world, id) = world(Feature::StatusCodes.version());
+    let (mut world, id) = world();
     let reason = Reason::ImageUnavailable { image: "web:2".into(), detail: "the line is busy".into() };
     let status = TaskStatus { reason: Some(reason), ..running(TaskPhase::Unready, 5) };
     assert!(report(&mut world, id, &status).is_some());
@@ -88,7 +68,7 @@ fn codes_are_stored_and_are_in_snapshots() {
 #[test]
 fn a_pod_whose_status_is_absent_or_unreadable_is_not_ready() {
     for message in ["", "ready; restarts: many"] {
-        let (mut world, id) = world(Feature::StatusCodes.version());
+        let (mut world, id) = world();
         let status = TaskStatus { message: message.into(), ..TaskStatus::new(TaskState::Running, Timestamp(1)) };
         report(&mut world, id, &status);
         assert!(!is_ready(&world, id), "{message:?}");

@@ -20,7 +20,6 @@ pub(crate) mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::{MoveFailure, MovePhase, TransferStage};
 use skep_proto::model::{Availability, ClusterVolume, NodeId, Timestamp};
 
@@ -80,9 +79,6 @@ impl Planner for Moves {
 
 /// Advances the moves in progress, and begins those that are due.
 pub fn plan(state: &State, now: Timestamp) -> Plan {
-    if !state.supports(Feature::Moves) {
-        return Plan::default();
-    }
     let attempts = Attempt::all(state);
     let mut round =
         Round { state, now, epochs: Epochs::of(state), busy: BTreeMap::new(), targets: None, plan: Plan::default() };
@@ -115,9 +111,7 @@ pub fn plan(state: &State, now: Timestamp) -> Plan {
 
 /// Whether the volume has to leave its node, and the planner has yet to begin its move or to say why not.
 pub fn is_due(state: &State, record: &ClusterVolume) -> bool {
-    record.failure.as_ref().is_none_or(|failure| failure.requested)
-        && state.supports(Feature::Moves)
-        && VolumeGroup::leaving(state, record).is_some()
+    record.failure.as_ref().is_none_or(|failure| failure.requested) && VolumeGroup::leaving(state, record).is_some()
 }
 
 /// The state of one planning round.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rand::Rng;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::transfer::MoveRoute;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{ClusterVolume, Node, VolumeId};
@@ -19,10 +18,6 @@ use crate::volumes::recorder::new_record;
 /// Why a volume is not moved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MoveError {
-    #[error("a manager runs a release that cannot move volumes: upgrade all managers first")]
-    OldManagers,
-    #[error("node {0} runs a release that cannot move volumes: upgrade it first")]
-    OldNode(String),
     #[error(
         "no node has a local volume {0}: `skep volume ls --cluster` lists them; those with options or of a plugin are not moved or copied"
     )]
@@ -82,9 +77,6 @@ pub fn begin(
     to: &Node,
     rng: &mut dyn Rng,
 ) -> Result<Accepted, MoveError> {
-    if !state.supports(Feature::Moves) {
-        return Err(MoveError::OldManagers);
-    }
     let record = find(state, name, from, rng)?;
     let route = MoveRoute { from: record.owner_name.clone(), to: to.description.hostname.clone() };
     if record.moving.as_ref().map_or(record.owner, |moving| moving.to) == to.id {

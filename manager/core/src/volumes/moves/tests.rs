@@ -1,7 +1,6 @@
 use std::time::Duration;
 
 use skep_proto::labels::{LEAVE_VOLUMES_LABEL, VOLUME_POLICY_LABEL};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::placement::PodTerm;
 use skep_proto::model::kube::selector::Selector;
 use skep_proto::model::task::Reservations;
@@ -20,7 +19,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
 pub(crate) fn world() -> World {
-    World::new().nodes(3).with_manager().upgraded()
+    World::new().nodes(3).with_manager()
 }
 
 /// A service on n1 with the volume `data`.
@@ -341,23 +340,16 @@ fn a_node_sends_two_at_a_time_and_targets_have_room_for_all_that_come() {
 
 #[test]
 fn requests_that_cannot_work_are_refused_with_the_reason() {
-    let (mut world, id) = database();
+    let (mut world, _) = database();
     assert_eq!(world.ask("dada", "n2"), Err(MoveError::Unknown("dada".into())));
     assert_eq!((world.ask("data", "n1"), world.phase()), (Ok(()), None));
     let unfit = MoveError::Unfit("no suitable node (1 node not available for new tasks)".into());
     assert_eq!(world.ask("data", "manager"), Err(unfit));
-    world.update_node(world.named("n2"), |node| node.description.cluster_version = Feature::Moves.version() - 1);
-    assert_eq!(world.ask("data", "n2"), Err(MoveError::OldNode("n2".into())));
     world.create_volume(world.named("n3"), "data");
     assert_eq!(world.ask("data", "n3"), Err(MoveError::Taken { volume: "data".into(), node: "n3".into() }));
-    let agent = world.add_service("agent", ServiceMode::Global, mount("data", None));
+    world.add_service("agent", ServiceMode::Global, mount("data", None));
     world.settle();
     assert_eq!(world.ask("data", "n3"), Err(MoveError::Global("agent".into())));
-    world.update_service(agent, |service| service.pending_delete = true);
-    world.update_node(world.named("manager"), |node| node.description.cluster_version = Feature::Moves.version() - 1);
-    assert_eq!(world.ask("data", "n3"), Err(MoveError::OldManagers));
-    world.set_availability("n1", Availability::Drain);
-    assert_eq!((world.record().epoch, world.record().failure, world.homes(id)), (0, None, vec!["n1".into()]));
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use rand::Rng;
 use skep_proto::model::backup::{BackupHistory, BackupRequest, BackupRun, Moment, VERIFIED_PARTS, Verification};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::{Hooks, Protection};
 use skep_proto::model::schedule::{Concurrency, Schedule, ScheduleError};
 use skep_proto::model::transfer::{TransferReport, TransferStage};
@@ -49,11 +48,9 @@ pub fn target_of(state: &State, record: &ClusterVolume) -> String {
 
 /// Remembers the target of a backup or a restore. A manual backup or restore does not change the target of a schedule.
 pub(super) fn remember_target(state: &State, record: &mut ClusterVolume, used: &str) {
-    if state.supports(Feature::Lineages) {
-        let scheduled = targets::find(state, &target_of(state, record)).ok();
-        let scheduled = scheduled.filter(|_| !record.protection().schedule.is_empty());
-        scheduled.map_or(used, |target| &target.name).clone_into(&mut record.backups.get_or_insert_default().target);
-    }
+    let scheduled = targets::find(state, &target_of(state, record)).ok();
+    let scheduled = scheduled.filter(|_| !record.protection().schedule.is_empty());
+    scheduled.map_or(used, |target| &target.name).clone_into(&mut record.backups.get_or_insert_default().target);
 }
 
 /// Begins or cancels a backup or a verification.
@@ -108,8 +105,8 @@ fn add_siblings<'a>(state: &'a State, records: &mut Vec<&'a ClusterVolume>, run:
         let stack =
             record.users.iter().find_map(|user| inheritance::stack_of(state.services().named(&user.service)?))?;
         let Protection { schedule, time_zone, capture, .. } = record.protection();
-        let is_able = !capture.is_live && state.nodes().get(record.owner)?.supports(Feature::StackProtection);
-        (is_able && record.backups.as_ref()?.scheduled_since.0 > 0).then_some((
+        state.nodes().get(record.owner)?;
+        (!capture.is_live && record.backups.as_ref()?.scheduled_since.0 > 0).then_some((
             stack,
             schedule,
             time_zone,
@@ -119,11 +116,7 @@ fn add_siblings<'a>(state: &'a State, records: &mut Vec<&'a ClusterVolume>, run:
     // A retry covers only the failed volume, whose failure must not keep the other volumes from being saved.
     let has_failed = |record: &ClusterVolume| record.backups.as_ref().is_some_and(|history| history.failure.is_some());
     let own = plan(records[0]);
-    if own.is_none()
-        || has_failed(records[0])
-        || run.verification.is_some()
-        || !state.supports(Feature::StackProtection)
-    {
+    if own.is_none() || has_failed(records[0]) || run.verification.is_some() {
         return;
     }
     for other in state.volumes().values() {
@@ -166,7 +159,7 @@ pub(super) fn first_moment(records: &[&ClusterVolume]) -> Option<Moment> {
 pub(super) fn begin(state: &State, record: &mut ClusterVolume, run: &BackupRun) {
     remember_target(state, record, &run.target);
     let lineage = &mut record.backups.get_or_insert_default().lineage;
-    if lineage.is_empty() && state.supports(Feature::Lineages) {
+    if lineage.is_empty() {
         *lineage = format!("{}.{}", record.id, run.sequence);
     }
     record.backup_run = Some(run.clone());

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::standby::{LEASE, LEASE_WAIT, Standby, StandbyCopy};
 use skep_proto::model::transfer::{MovePhase, TransferReport, TransferStage};
@@ -80,7 +79,7 @@ pub(super) fn can_begin(records: &[&ClusterVolume]) -> bool {
 
 /// Whether an automatic failover or a last round of the record depends on tasks now.
 pub(super) fn is_considered(state: &State, record: &ClusterVolume) -> bool {
-    working_owner(state, record).map_or(record.is_leased, |owner| last_round::must_leave(state, record, owner))
+    working_owner(state, record).map_or(record.is_leased, |owner| last_round::must_leave(record, owner))
 }
 
 /// A failover loses the last writes, so it begins only if a task would run afterwards.
@@ -207,7 +206,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
         from: before(recovery.since, age),
         to: before(round.now, LEASE_WAIT.saturating_sub(LEASE + LEASE / 10)),
     };
-    Some(Step::Replace(newest, state.supports(Feature::StackProtection).then_some(lost)))
+    Some(Step::Replace(newest, Some(lost)))
 }
 
 /// Returns the order to reboot the stacks of these volumes. A service that still runs on another node does not count,
@@ -223,7 +222,7 @@ pub(super) fn reboot(round: &Round<'_>, records: &[&ClusterVolume], lost: LostSp
         .filter(|user| !runs_elsewhere(user))
         .collect::<Vec<_>>();
     let stacks = BTreeSet::from_iter(users.into_iter().filter_map(inheritance::stack_of));
-    (state.supports(Feature::Reboots) && !stacks.is_empty()).then(|| Reboot {
+    (!stacks.is_empty()).then(|| Reboot {
         stacks: stacks.into_iter().map(str::to_owned).collect(),
         at: round.now,
         index: state.index(),

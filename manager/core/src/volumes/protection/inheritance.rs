@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_cluster::exposure::data::{claim, storage};
 use skep_proto::labels::{FAILOVER_LABEL, STACK_LABEL, STANDBY_LABEL};
 use skep_proto::model::document::{Kind, Unreadable};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::policy::Policy;
@@ -35,9 +34,6 @@ pub(super) fn depends_on(document: &Document) -> bool {
 /// no service uses stays with its last stack.
 pub(super) fn pass_on(round: &mut Round<'_>) -> bool {
     let (state, before) = (round.state, round.changed.len());
-    if !state.supports(Feature::StackProtection) {
-        return false;
-    }
     let mut stacks = BTreeMap::new();
     for record in state.volumes().values().filter(|record| record.folder.is_none() && !record.is_busy()) {
         let mut names = BTreeSet::from_iter(users(state, record).filter_map(stack_of));
@@ -136,8 +132,7 @@ impl Protected {
         let has_spare = is_gathered
             && !self.policy.settings.contains_key(STANDBY_LABEL)
             && !record.own_labels().contains_key(STANDBY_LABEL)
-            && state.managers().count() >= 3
-            && state.supports(Feature::SecondFaults);
+            && state.managers().count() >= 3;
         Some(Inherited { stack: stack.to_owned(), labels: self.labels.clone(), is_gathered, has_spare })
     }
 }

@@ -6,7 +6,7 @@ use skep_proto::model::protection::{self, Protection};
 use skep_proto::model::{ClusterVolume, Labels, ServiceSpec};
 use skep_proto::settings::{Object, mistakes, normalise};
 
-use super::{ProtectionError, Round, backups, check_managers, is_protected, is_unique};
+use super::{ProtectionError, Round, backups, is_protected, is_unique};
 use crate::placement::mounts;
 use crate::store::{Group, State};
 use crate::volumes::group::VolumeGroup;
@@ -98,7 +98,6 @@ pub fn set(state: &State, name: &str, settings: &Labels, rng: &mut dyn Rng) -> R
 /// # Errors
 /// [`ProtectionError`].
 pub fn find_only(state: &State, name: &str, rng: &mut dyn Rng) -> Result<ClusterVolume, ProtectionError> {
-    check_managers(state)?;
     let records = state.volumes_named(name);
     if let Some(protected) = records.iter().find(|record| is_protected(record) && is_unique(state, record)) {
         return Ok((**protected).clone());

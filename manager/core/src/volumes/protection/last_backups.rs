@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use skep_proto::model::backup::{BackupHistory, STATE_REPOSITORY, repository_of};
 use skep_proto::model::document::Stored;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::REPOSITORY;
 use skep_proto::model::{Cluster, ClusterVolume, Document};
 
@@ -27,7 +26,7 @@ pub fn in_target(state: &State, target: &str) -> Vec<(String, String)> {
 pub fn forget(state: &State, ids: &BTreeSet<String>) -> Option<Group> {
     let clear = |history: &mut BackupHistory| {
         let Some(last) = history.last.take_if(|last| ids.contains(&last.id)) else { return false };
-        if history.target.is_empty() && state.supports(Feature::Lineages) {
+        if history.target.is_empty() {
             history.target = last.target;
         }
         true

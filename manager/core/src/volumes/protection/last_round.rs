@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{LastRound, Recovery};
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::TransferStage;
@@ -26,8 +25,8 @@ const AFTER_FAILURE: Duration = Duration::from_secs(120);
 const SEALED_WITHIN: Duration = Duration::from_secs(120);
 
 /// Whether the volume cannot stay on its node. A full disk counts only where the user wants automatic failover.
-pub(super) fn must_leave(state: &State, record: &ClusterVolume, owner: &Node) -> bool {
-    owner.is_shutting_down() || (owner.is_full() && record.is_leased && state.supports(Feature::SecondFaults))
+pub(super) fn must_leave(record: &ClusterVolume, owner: &Node) -> bool {
+    owner.is_shutting_down() || (owner.is_full() && record.is_leased)
 }
 
 /// Whether a handover is in progress or due, so that the owner should wait before it shuts down.
@@ -52,7 +51,7 @@ pub(super) fn begin_if_due<'a>(round: &mut Round<'a>, record: &'a ClusterVolume)
 
 /// The standby that can take the volume now, with its tasks.
 fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<NodeId> {
-    let owner = working_owner(state, record).filter(|owner| must_leave(state, record, owner))?;
+    let owner = working_owner(state, record).filter(|owner| must_leave(record, owner))?;
     if record.standbys.is_empty() {
         return None;
     }
@@ -66,7 +65,7 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
         return None;
     }
     let is_current = |standby: &&Standby| {
-        let node = state.nodes().get(standby.node).filter(|node| node.supports(Feature::StackProtection));
+        let node = state.nodes().get(standby.node);
         // Data that has filled one disk would soon fill another one with little room.
         let node = node.filter(|node| owner.is_shutting_down() || !node.is_low_on_disk());
         node.and_then(|node| node.description.transfer(first, standby.epoch))
@@ -101,7 +100,7 @@ pub(super) fn judge(
         return fail("the node stopped first");
     };
     // The node has rebooted or has free space again, or it has lost the data and a failover must follow.
-    if !must_leave(state, first, owner) || owner.description.lacks_volume(first.name()) {
+    if !must_leave(first, owner) || owner.description.lacks_volume(first.name()) {
         return Some(Step::Withdraw);
     }
     let seals =

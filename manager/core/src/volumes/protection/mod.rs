@@ -26,7 +26,6 @@ use std::time::Duration;
 
 use rand::Rng;
 use skep_cluster::protection::LocatedVolumes;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::LastRound;
 use skep_proto::model::{ClusterVolume, Node, NodeId, NodeState, Timestamp, VolumeId};
 
@@ -44,10 +43,6 @@ const ROUND: usize = 64;
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProtectionError {
-    #[error("a manager runs a release without backups and standbys: upgrade all managers first")]
-    OldManagers,
-    #[error("node {0} runs a release without backups and standbys: upgrade it first")]
-    OldNode(String),
     #[error(transparent)]
     Volume(MoveError),
     #[error("{nodes} have a copy of {volume} each: name the one that is meant with --node")]
@@ -164,9 +159,6 @@ impl Planner for Protector {
 
 fn plan(state: &State, env: &mut Env<'_>, lease_wait: &dyn Fn(&str) -> Duration, leads_since: Timestamp) -> Plan {
     let plan = Plan { groups: Vec::from_iter(restored::end_if_real(state)), ..Plan::default() };
-    if !state.supports(Feature::Protection) {
-        return plan;
-    }
     let (epochs, changed) = (Epochs::of(state), BTreeSet::new());
     let awaits_nodes = state.awaits_nodes();
     let mut round =
@@ -238,24 +230,16 @@ fn working_owner<'a>(state: &'a State, record: &ClusterVolume) -> Option<&'a Nod
     (node.state == NodeState::Ready).then_some(&**node)
 }
 
-/// Refuses until all managers are upgraded.
-///
-/// # Errors
-/// [`ProtectionError::OldManagers`].
-pub fn check_managers(state: &State) -> Result<(), ProtectionError> {
-    if !state.supports(Feature::Protection) { Err(ProtectionError::OldManagers) } else { Ok(()) }
-}
-
 /// Refuses a node that cannot take an order now.
 ///
 /// # Errors
-/// [`ProtectionError::OldNode`], [`MoveError::NotReady`].
+/// [`MoveError::NotReady`].
 pub fn check_node(node: &Node) -> Result<(), ProtectionError> {
     let name = node.description.hostname.clone();
     if node.state != NodeState::Ready {
         return Err(MoveError::NotReady(name).into());
     }
-    if !node.supports(Feature::Protection) { Err(ProtectionError::OldNode(name)) } else { Ok(()) }
+    Ok(())
 }
 
 /// The state of one planning round. Each step returns `Some` if it has planned a change.

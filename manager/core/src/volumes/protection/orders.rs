@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use skep_proto::model::backup::{BackupOrder, FolderClient, OrderedBackup, Place, ServedFolder, repository_of};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{LastRound, RestoreOrder};
 use skep_proto::model::repository::Retention;
 use skep_proto::model::stack::points::PART_LINEAGE;
@@ -44,7 +43,7 @@ pub fn add(state: &State, node: NodeId, orders: &mut VolumeOrders) {
             None => orders.primaries.push(primary_order(state, &records)),
         }
     }
-    orders.backups.extend(runs.into_values().filter_map(|records| backup_order(state, &records, node)));
+    orders.backups.extend(runs.into_values().filter_map(|records| backup_order(state, &records)));
     orders.folders = folders(state, node);
 }
 
@@ -93,10 +92,9 @@ fn standby_order(state: &State, records: Vec<&ClusterVolume>, standby: Standby) 
     }
 }
 
-fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Option<BackupOrder> {
+fn backup_order(state: &State, records: &[&ClusterVolume]) -> Option<BackupOrder> {
     let run = records[0].backup_run.as_ref()?;
-    // A node with an earlier version of skep would expire the backups of all lineages.
-    let expires = !run.requested && state.nodes().get(node)?.supports(Feature::Lineages);
+    let expires = !run.requested;
     let volume = |record: &&ClusterVolume| {
         let repository = targets::access(state, &run.target, &repository_of(record.name())).ok()?;
         let lineage = record.backups.as_ref().filter(|_| expires).map(|history| history.lineage.clone());

@@ -3,7 +3,6 @@
 use rand::Rng;
 use skep_cluster::protection::{PartRestore, PointRun};
 use skep_proto::model::backup::BackupRun;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::stack::points::{Points, folder_name};
 use skep_proto::model::volume::StackPath;
@@ -121,11 +120,7 @@ fn able_node<'a>(state: &'a State, node: NodeId, part: &str) -> Result<&'a Node,
         .get(node)
         .ok_or_else(|| ProtectionError::Invalid(format!("the node of {part} was removed from the cluster")))?;
     check_node(node)?;
-    if node.supports(Feature::StackProtection) {
-        Ok(node)
-    } else {
-        Err(ProtectionError::OldNode(node.description.hostname.clone()))
-    }
+    Ok(node)
 }
 
 /// Returns the record of a path on a node. If the path is now on another node, the record simply follows it, because no

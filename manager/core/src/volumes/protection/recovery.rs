@@ -11,14 +11,13 @@
 
 use std::time::Duration;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{LastRound, Recovery, RecoveryRequest};
 use skep_proto::model::transfer::{Leftover, MoveFailure, TransferStage};
 use skep_proto::model::volume::{Failover, LostSpan};
 use skep_proto::model::{ClusterVolume, Node, NodeId, Timestamp};
 use skep_proto::text::clip;
 
-use super::{ProtectionError, Round, check_managers, failover, labels, last_round, restore, targets, working_owner};
+use super::{ProtectionError, Round, failover, labels, last_round, restore, targets, working_owner};
 use crate::reconcile::Env;
 use crate::store::{Change, Group, State};
 use crate::volumes::epochs::Epochs;
@@ -51,7 +50,6 @@ pub fn request(
     node: Option<&Node>,
     env: &mut Env<'_>,
 ) -> Result<Group, ProtectionError> {
-    check_managers(state)?;
     if request.cancel {
         return cancel(state, name, env.now);
     }
@@ -195,13 +193,12 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
         Step::Commit(to) => {
             record.leftovers.extend(elsewhere.map(|_| leftover(record.owner, true, recovery.last_round.is_none())));
             (record.interrupted, record.returned_at) = (true, None);
-            if !recovery.requested && state.supports(Feature::Lineages) {
+            if !recovery.requested {
                 record.failovers.push(Failover { at: now, from: record.owner_name.clone(), lost: recovery.lost });
-                let kept = if state.supports(Feature::MeasuredLoss) { MAX_FAILOVERS } else { 1 };
-                record.failovers.drain(..record.failovers.len().saturating_sub(kept));
+                record.failovers.drain(..record.failovers.len().saturating_sub(MAX_FAILOVERS));
             }
             let data = if recovery.origin.is_some() { Data::Replaced } else { Data::Continued };
-            if recovery.origin.is_some() && state.supports(Feature::NamespacePoints) {
+            if recovery.origin.is_some() {
                 record.backups.get_or_insert_default().restored_at = now;
             }
             if let Some(origin) =
@@ -212,7 +209,7 @@ pub(super) fn take(state: &State, record: &mut ClusterVolume, step: &Step, epoch
             return hand_over(state, record, *to, epoch, data);
         }
         Step::Withdraw => {
-            if !recovery.is_last && working_owner(state, record).is_some() && state.supports(Feature::SecondFaults) {
+            if !recovery.is_last && working_owner(state, record).is_some() {
                 record.returned_at = Some(now);
             }
             None
@@ -239,7 +236,7 @@ fn forget_failure<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Optio
     let failure = record.recovery_failure.as_ref()?;
     let is_back = working_owner(round.state, record).is_some();
     let may_stay = failure.attempts == 0
-        && working_owner(round.state, record).is_some_and(|owner| !last_round::must_leave(round.state, record, owner));
+        && working_owner(round.state, record).is_some_and(|owner| !last_round::must_leave(record, owner));
     if !(if failure.requested { may_stay || round.has_reached(failure.at.after(FAILURE_SHOWN)) } else { is_back }) {
         return None;
     }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_proto::labels::LEAVE_VOLUMES_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::Protection;
 use skep_proto::model::standby::Standby;
 use skep_proto::model::transfer::TransferStage;
@@ -96,9 +95,6 @@ pub(super) fn place<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Opt
 
 /// Returns the standby on `node` with a new epoch. Its copy stays valid, unless the data of a volume was replaced.
 fn renew(group: &VolumeGroup<'_>, node: NodeId, epoch: u64) -> Standby {
-    if !group.state.supports(Feature::Reboots) {
-        return Standby::new(node, epoch);
-    }
     let before = group.records.iter().flat_map(|record| &record.standbys).filter(|standby| standby.node == node);
     let earliest = before.map(|standby| standby.valid_from().unwrap_or(epoch)).max().unwrap_or(epoch);
     Standby { earliest, ..Standby::new(node, epoch) }
@@ -109,7 +105,7 @@ fn renew(group: &VolumeGroup<'_>, node: NodeId, epoch: u64) -> Standby {
 pub(super) fn judge_copies<'a>(round: &mut Round<'a>, record: &'a ClusterVolume) -> Option<()> {
     let state = round.state;
     let has_owner = state.nodes().get(record.owner).is_some_and(|owner| !is_lost(owner));
-    if !(record.is_leased && has_owner && state.supports(Feature::Reboots)) {
+    if !(record.is_leased && has_owner) {
         return None;
     }
     let records = members(state, record);

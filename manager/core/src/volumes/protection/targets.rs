@@ -8,7 +8,7 @@ use skep_proto::model::protection::is_name;
 use skep_proto::model::repository::{Bucket, Confidential};
 use skep_proto::model::{Cluster, Node};
 
-use super::{ProtectionError, check_managers, check_node};
+use super::{ProtectionError, check_node};
 use crate::store::State;
 
 /// Targets are limited because they are stored in the cluster's record.
@@ -83,7 +83,6 @@ pub fn describe(
     node: Option<&Node>,
     drawn: &RecoveryPassword,
 ) -> Result<BackupTarget, ProtectionError> {
-    check_managers(state)?;
     let invalid = |text: &str| ProtectionError::Invalid(text.to_owned());
     if !is_name(&new.name) {
         return Err(invalid("the name of a target may have letters, digits and _.- only"));

@@ -77,13 +77,6 @@ fn a_backup_by_hand_does_not_redirect_the_schedule() {
 }
 
 #[test]
-fn a_node_of_an_earlier_release_expires_nothing() {
-    let (mut world, _) = database(SCHEDULE);
-    world.update_node(world.named("n1"), |node| node.description.cluster_version = 12);
-    assert_eq!(next_scheduled(&mut world), (String::new(), false));
-}
-
-#[test]
 fn restored_managers_decide_nothing_until_all_nodes_have_reported() {
     let (mut world, _) = database(SCHEDULE);
     restore(&mut world);
