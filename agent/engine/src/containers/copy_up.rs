@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, OFlags, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 
+use super::first_content;
 use super::record::Record;
 use super::run::Paths;
 use crate::runtime::rootfs::{self, Overlay, OverlayApi};
@@ -21,7 +22,7 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     let no_copy = requested.filter(|wanted| wanted.volume.as_ref().is_some_and(|volume| volume.no_copy));
     let no_copy: HashSet<&String> = no_copy.map(|wanted| &wanted.target).collect();
     let mut empty = record.mounts();
-    empty.retain(|m| m.kind == "volume" && !no_copy.contains(&m.target) && is_empty(&m.source));
+    empty.retain(|m| m.kind == "volume" && !no_copy.contains(&m.target) && first_content::is_due(&m.source));
     let dir = Path::new(record.process.dir.trim_start_matches('/'));
     let lacks_dir = record.config.task.is_none() && !record.layers.iter().any(|layer| layer.join(dir).is_dir());
     if empty.is_empty() && !lacks_dir {
@@ -33,8 +34,7 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
         let volume = subpaths::open_source(&record.config.spec, mount)?;
         // With the dot, calls that follow no link reach the directory, too.
         let content = rootfs::path_of(&volume).join(".");
-        copy_target(&target, Path::new(&mount.target), &content)?;
-        flush_content(&content)
+        copy_target(&target, Path::new(&mount.target), &content)
     });
     if lacks_dir {
         // The start reports a file that is in the way.
@@ -42,14 +42,6 @@ pub fn fill_volumes(record: &Record, paths: &Paths) -> io::Result<()> {
     }
     rootfs::detach(&target)?;
     copied
-}
-
-/// A volume with files is never filled again, so a power cut must not leave them empty.
-fn flush_content(volume: &Path) -> io::Result<()> {
-    if is_empty(volume) {
-        return Ok(());
-    }
-    Ok(rustix::fs::syncfs(fs::File::open(volume)?)?)
 }
 
 fn is_empty(dir: &Path) -> bool {
@@ -65,7 +57,13 @@ fn copy_target(root: &Path, target: &Path, volume: &Path) -> io::Result<()> {
     };
     // Through the descriptor, so that the directory cannot be replaced in the meantime.
     let source = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string());
-    copy_dir(&source, volume, &mut Links::new())
+    let metadata = fs::metadata(&source)?;
+    if !is_empty(&source) {
+        // Also before the content, because a full volume is not visited again after a crash.
+        copy_metadata(&source, volume, &metadata)?;
+        first_content::fill(volume, |folder| copy_dir(&source, folder, &mut Links::new()))?;
+    }
+    copy_metadata(&source, volume, &metadata)
 }
 
 /// Copied files with several hard links, by device and inode.

@@ -16,6 +16,7 @@ mod etc;
 mod exec;
 mod files;
 mod filesystem;
+mod first_content;
 mod flushed_copy;
 mod freeze;
 mod health;
