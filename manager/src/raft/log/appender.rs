@@ -71,6 +71,8 @@ pub(super) struct Appender {
     checkpoint_due: bool,
     /// The batch must be flushed. Recovery relies on it: no batch is written before the last one was flushed.
     flush_due: bool,
+    /// Whether this writer has created [`segment::BEGUN`].
+    is_marked: bool,
     buffer: Vec<u8>,
     batch: usize,
     batch_last_index: Option<u64>,
@@ -109,6 +111,7 @@ impl Appender {
             committed: recovered.state.committed,
             committed_unwritten: false,
             purged: recovered.state.purged,
+            is_marked: false,
             buffer: Vec::new(),
             flush_due: false,
             batch: 0,
@@ -247,6 +250,10 @@ impl Appender {
             return Ok(());
         }
         self.tail.file.sync()?;
+        if !self.is_marked {
+            // The log works without the mark, and the next flush tries again.
+            self.is_marked = self.disk.create(segment::BEGUN).is_ok();
+        }
         self.unlink_purged()
     }
 

@@ -169,6 +169,10 @@ pub(super) fn recover(disk: &dyn Disk, seal: &Seal) -> Result<Recovered, Recover
         }
         read_segment(disk, seal, number, i == 0, i + 1 == numbers.len(), &mut out)?;
     }
+    if out.next_sequence == 0 && names.iter().any(|name| name == segment::BEGUN) {
+        let file = segment::name(numbers.first().copied().unwrap_or_default());
+        return Err(RecoverError::Damaged { file, offset: 0, what: "all that was written to the log is gone".into() });
+    }
     check_whole(&out, &numbers)?;
     disk.sync().map_err(|source| RecoverError::Io { file: "folder".into(), source })?;
     Ok(out)

@@ -352,3 +352,17 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, ()> for Builder {
 async fn log_and_state_machine_pass_the_suite_of_openraft() {
     Suite::test_all(Builder).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_log_that_was_wiped_is_not_taken_for_a_new_one() {
+    let wipes: [fn(&Memory); 3] = [
+        |disk| disk.remove("00000000.log").unwrap(),
+        |disk| drop(disk.create("00000000.log").unwrap()),
+        |disk| disk.open("00000000.log").unwrap().write_all_at(&[0; 4096], 0).unwrap(),
+    ];
+    for wipe in wipes {
+        let (disk, ..) = three_batches().await;
+        wipe(&disk);
+        assert!(matches!(open(&disk), Err(RecoverError::Damaged { .. })));
+    }
+}
