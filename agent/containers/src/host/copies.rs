@@ -14,13 +14,14 @@ pub fn check(volumes: &Volumes) -> Vec<Check> {
         ));
     }
     if let Some(missed) = volumes.missed_write() {
+        let suspect =
+            if missed.volume.is_empty() { "the volumes".into() } else { format!("the volume {}", missed.volume) };
         checks.push(Check::warning(
             TRACING,
             format!("rounds no longer trust the kernel's reports of writes, and so pause longer: {}", missed.what),
             format!(
-                "either the kernel has missed a write, or the disk has changed the file: check the data of the volume \
-                 {}. Rounds use the reports again with another kernel, or once you delete {}",
-                missed.volume,
+                "either the kernel has missed a write, or the disk has changed the file: check the data of \
+                 {suspect}. Rounds use the reports again with another kernel, or once you delete {}",
                 volumes.missed_write_path().display()
             ),
         ));

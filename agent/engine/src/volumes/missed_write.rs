@@ -13,7 +13,7 @@ pub struct MissedWrite {
     format: u32,
     /// The record counts only for this release of the kernel.
     kernel: String,
-    /// The first volume of its group.
+    /// The first volume of its group; empty if the record cannot be read.
     pub volume: String,
     pub what: String,
 }
@@ -31,8 +31,15 @@ impl Volumes {
 
     /// It reads the file each time, since an operator may delete it. Blocks.
     pub fn missed_write(&self) -> Option<MissedWrite> {
-        let record: MissedWrite = serde_json::from_slice(&fs::read(self.missed_write_path()).ok()?).ok()?;
-        (record.kernel == kernel()).then_some(record)
+        let read = || io::Result::Ok(serde_json::from_slice::<MissedWrite>(&fs::read(self.missed_write_path())?)?);
+        match read() {
+            Ok(record) => (record.kernel == kernel()).then_some(record),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                let what = format!("the record of a missed write cannot be read: {error}");
+                Some(MissedWrite { format: 1, kernel: kernel(), volume: String::new(), what })
+            }
+        }
     }
 
     pub fn missed_write_path(&self) -> PathBuf {
@@ -64,5 +71,8 @@ mod tests {
         let earlier = MissedWrite { kernel: "6.4.0-earlier".into(), ..record };
         fs::write(volumes.missed_write_path(), serde_json::to_vec(&earlier).unwrap()).unwrap();
         assert_eq!(volumes.missed_write(), None);
+
+        fs::write(volumes.missed_write_path(), [0; 100]).unwrap();
+        assert!(volumes.missed_write().is_some(), "a damaged record still ends tracing");
     }
 }
