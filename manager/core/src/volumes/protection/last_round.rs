@@ -59,7 +59,10 @@ fn successor(state: &State, record: &ClusterVolume, now: Timestamp) -> Option<No
     let (tasks, first) = (group.dependent_tasks(), group.records[0].name());
     let stays = owner.spec.annotations.labels.contains_key(LEAVE_VOLUMES_LABEL)
         || group.services().any(|service| mounts::policy(service) == STAY);
-    let has_failed = record.recovery_failure.as_ref().is_some_and(|failure| now.since(failure.at) < AFTER_FAILURE);
+    let recent_failure = record.recovery_failure.as_ref().filter(|failure| now.since(failure.at) < AFTER_FAILURE);
+    // The loss of one standby says nothing about another.
+    let is_gone = |standby: NodeId| state.nodes().get(standby).is_none_or(|node| is_lost(node));
+    let has_failed = recent_failure.is_some_and(|failure| !failure.to.is_some_and(is_gone));
     if tasks.is_empty() || stays || has_failed || !failover::can_begin(&group.records) || group.check_source().is_err()
     {
         return None;

@@ -72,3 +72,22 @@ fn tasks_return_to_a_full_disk_if_the_last_round_is_not_sent() {
     let reason = world.record().recovery_failure.unwrap().reason;
     assert_eq!(reason, "the last round from a full disk was not sent: no space left");
 }
+
+#[test]
+fn data_leaves_a_full_disk_for_the_other_standby_if_the_chosen_one_is_cut_off() {
+    let (mut world, _) = database("skep.standby=2;skep.failover=auto");
+    let catch_up = |world: &mut World| {
+        for standby in world.record().standbys {
+            let node = world.view().nodes().get(standby.node).unwrap().description.hostname.clone();
+            world.reports(&node, TransferReport::new("data", standby.epoch, TransferStage::CaughtUp));
+        }
+    };
+    let successor = |world: &World| world.record().recovery.and_then(|recovery| recovery.to);
+    catch_up(&mut world);
+    world.set_full("n1", true);
+    let first = successor(&world).unwrap();
+    world.update_node(first, |node| node.state = NodeState::Down);
+    world.settle();
+    catch_up(&mut world);
+    assert!(successor(&world).is_some_and(|second| second != first), "{:?}", world.record());
+}
