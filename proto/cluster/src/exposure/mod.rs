@@ -20,7 +20,7 @@ use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::standby::{LEASE, Lag};
 use skep_proto::model::transfer::TransferStage;
-use skep_proto::model::{ClusterVolume, Node, ServiceSpec, Timestamp, sent_files};
+use skep_proto::model::{ClusterVolume, Node, NodeId, ServiceSpec, Timestamp, sent_files};
 use skep_proto::units::format_duration;
 
 use self::data::{Copies, Data, Place};
@@ -72,7 +72,10 @@ pub enum IfNodeDies {
         node: String,
         every: Duration,
         is_automatic: bool,
-        /// `None` while a node of an earlier release does not measure it.
+        /// Other managers are down, so the cluster would have no leader without the node.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        awaits_managers: bool,
+        /// `None` until the standby has measured it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lag: Option<Lag>,
         /// Further nodes whose copies are current. `lag` holds for all of them.
@@ -108,6 +111,7 @@ struct Facts<'a> {
     records: BTreeMap<String, Arc<ClusterVolume>>,
     images: LocalImages,
     managers: usize,
+    live_managers: BTreeSet<NodeId>,
 }
 
 impl Exposure {
@@ -150,12 +154,16 @@ impl Exposure {
 
 impl<'a> Facts<'a> {
     fn of(state: &'a dyn ClusterState) -> Self {
+        let nodes = state.nodes();
+        let managers: Vec<_> = nodes.iter().filter(|node| node.manager.is_some()).collect();
+        let live = managers.iter().filter(|node| !matches!(node.state, NodeState::Down | NodeState::Disconnected));
         Self {
             state,
             copies: Copies::of(state),
             records: state.volumes().into_iter().map(|record| (record.path.clone(), record)).collect(),
             images: state.local_images().unwrap_or_default(),
-            managers: state.nodes().iter().filter(|node| node.manager.is_some()).count(),
+            managers: managers.len(),
+            live_managers: live.map(|node| node.id).collect(),
         }
     }
 
@@ -257,7 +265,9 @@ impl<'a> Facts<'a> {
         let keeps_leader =
             self.managers >= 3 || self.state.node(record.owner).is_some_and(|owner| owner.manager.is_none());
         let is_automatic = record.is_leased && keeps_leader && !lag.is_some_and(|lag| lag.exceeds(max_loss));
-        Ok(IfNodeDies::Standby { node, every, is_automatic, lag, others })
+        let survivors = self.live_managers.iter().filter(|manager| **manager != record.owner).count();
+        let awaits_managers = keeps_leader && survivors <= self.managers / 2;
+        Ok(IfNodeDies::Standby { node, every, is_automatic, awaits_managers, lag, others })
     }
 
     fn verified(&self, record: &ClusterVolume) -> BTreeMap<String, Option<Timestamp>> {
@@ -326,7 +336,7 @@ impl Exposed {
     pub fn loss_with_node(&self, now: Timestamp) -> String {
         match &self.if_node_dies {
             IfNodeDies::NoLoss => "nothing".into(),
-            IfNodeDies::Standby { node, every, is_automatic, lag, others } => {
+            IfNodeDies::Standby { node, every, is_automatic, awaits_managers, lag, others } => {
                 let loss = match *lag {
                     Some(Lag { bound, worst }) => {
                         // Such a node writes until its lease ends, and sends no round.
@@ -341,7 +351,9 @@ impl Exposed {
                 let mut nodes = Vec::from_iter(others.iter().chain([node]).map(String::as_str));
                 nodes.sort_unstable();
                 let nodes = nodes.join(" or ");
-                format!("{loss}; {nodes} takes over{}", if *is_automatic { "" } else { " on your command" })
+                let how = if *is_automatic { "" } else { " on your command" };
+                let when = if *awaits_managers { " once another manager is back" } else { "" };
+                format!("{loss}; {nodes} takes over{how}{when}")
             }
             IfNodeDies::NoStandby => self.loss_since(self.backup, now),
             IfNodeDies::Unknown => "unknown".into(),
