@@ -75,6 +75,24 @@ async fn an_agent_with_a_newer_state_than_the_leaders_is_told_what_to_do() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_before_release_0_6_is_told_to_upgrade() {
+    let w = World::new().await;
+    let hello = |cluster_version| {
+        let description = NodeDescription { cluster_version, ..description(1) };
+        AgentMessage::Hello(Hello { description, ..Hello::default() })
+    };
+    let mut agent = w.connect(1, NodeRole::Worker);
+    agent.send(hello(16)).await;
+    let Some(ManagerMessage::Dismissed { reason }) = agent.next().await else { panic!("it has a session") };
+    assert!(reason.contains("skep cluster upgrade"), "{reason}");
+    assert_eq!(agent.next().await, None);
+
+    let mut agent = w.connect(1, NodeRole::Worker);
+    agent.send(hello(17)).await;
+    assert!(matches!(agent.next().await, Some(ManagerMessage::Welcome(_))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_removed_node_loses_its_session_and_gets_no_other() {
     let w = World::new().await;
     let mut agent = w.agent(1).await;
