@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use skep_io::backoff::Backoff;
 use skep_proto::model::{NodeRole, Timestamp};
 use skep_rpc::ca::certificate_authority_client::CertificateAuthorityClient;
 use skep_wire::ca::{RenewCertificateRequest, RenewExpiredCertificateRequest};
@@ -68,7 +69,8 @@ impl Renewer {
 
     /// Renews the certificate until `stop` is cancelled.
     pub async fn run(&self, stop: CancellationToken) {
-        let mut retry = None;
+        let mut backoff = Backoff::new(FIRST_RETRY, LONGEST_SLEEP);
+        let mut retry: Option<Duration> = None;
         loop {
             let wait = retry.unwrap_or_else(|| self.until_due());
             let requested = tokio::select! {
@@ -82,13 +84,14 @@ impl Renewer {
             retry = match self.renew().await {
                 Ok(role) => {
                     tracing::info!(?role, "renewed this node's certificate");
+                    backoff.reset();
                     None
                 }
                 Err(error) => {
                     let live = self.connector.live();
                     let is_valid = live.current().validity.contains(live.now());
                     let longest = if is_valid { LONGEST_SLEEP } else { LONGEST_RETRY_EXPIRED };
-                    let pause = retry.map_or(FIRST_RETRY, |last: Duration| (last * 2).min(longest));
+                    let pause = backoff.next_pause().min(longest);
                     tracing::warn!(error = &error as &dyn std::error::Error, ?pause, "certificate not renewed");
                     Some(pause)
                 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_io::backoff::Backoff;
 use skep_proto::model::NodeId;
 use skep_proto::model::view::{FULL_MESH, NetworkView};
 use tokio::sync::watch;
@@ -57,7 +58,7 @@ pub(crate) async fn run(
     cancel: CancellationToken,
 ) {
     let mut revisions = desired.revisions();
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LAST_PAUSE);
     let mut applied: Option<Arc<NetworkView>> = None;
     let (mut last, mut peers_due) = (Instant::now(), Instant::now());
     loop {
@@ -75,15 +76,14 @@ pub(crate) async fn run(
                 Ok(()) => {
                     desired.applied_to_network(revision, &view);
                     applied = Some(view);
-                    pause = FIRST_PAUSE;
+                    backoff.reset();
                     peers_due = Instant::now() + MAX_PEERS_PAUSE.min(began.elapsed() * PEERS_PAUSE_FACTOR);
                     SWEEP
                 }
                 Err(error) => {
+                    let pause = backoff.next_pause();
                     warn!(%error, retry_in_seconds = pause.as_secs_f32(), "cannot apply the managers' view of the network");
-                    let next = pause;
-                    pause = (pause * 2).min(LAST_PAUSE);
-                    next
+                    pause
                 }
             }
         };

@@ -6,6 +6,7 @@ mod in_place;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_io::backoff::Backoff;
 use skep_proto::model::HealthStatus;
 use skep_proto::model::session::{StatusReport, TaskVitals};
 use skep_proto::model::status::{Reason, TaskPhase};
@@ -55,18 +56,22 @@ pub(super) struct Worker {
 }
 
 /// Failures since the latest success.
-#[derive(Default)]
 struct Retry {
     since: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
+}
+
+impl Default for Retry {
+    fn default() -> Self {
+        Self { since: None, backoff: Backoff::new(FIRST_PAUSE, LAST_PAUSE) }
+    }
 }
 
 impl Retry {
     /// Counts a failure. Returns the pause before the next attempt, and the time since the first failure.
     fn failed(&mut self) -> (Duration, Duration) {
         let since = *self.since.get_or_insert_with(Instant::now);
-        self.pause = (self.pause * 2).clamp(FIRST_PAUSE, LAST_PAUSE);
-        (self.pause, since.elapsed())
+        (self.backoff.next_pause(), since.elapsed())
     }
 }
 

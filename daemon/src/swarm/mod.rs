@@ -31,6 +31,7 @@ use saved::SavedMembership;
 use skep_agent::managers::{ManagerAccess, Managers};
 use skep_backend::control::{ControlError, ControlPlane, InitRequest, JoinRequest, LocalState, Swarm, SwarmStatus};
 use skep_identity::{Credentials, Disk, JoinError, JoinRequest as IdentityRequest, JoinToken, NodeKey, NodeSeal};
+use skep_io::backoff::Backoff;
 use skep_manager::lock::{self, Guard};
 use skep_manager::raft::keys::{KeyError, UnlockKey};
 use skep_manager::{Manager, NewCluster, ca, control};
@@ -48,7 +49,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// For tasks to stop when the node leaves.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// First and longest pause before the node tries again to return to its cluster.
-const RESUME_PAUSES: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(30));
+const FIRST_RESUME_PAUSE: Duration = Duration::from_secs(2);
+const LONGEST_RESUME_PAUSE: Duration = Duration::from_secs(30);
 /// Format number of the cluster's records in this release.
 const FORMAT: u8 = 1;
 
@@ -99,13 +101,12 @@ impl NodeSwarm {
 
     /// Repeats a failed [`Self::resume`] until it succeeds, the node leaves, or `stop`: a disk may have been full.
     pub async fn keep_resuming(&self, stop: CancellationToken) {
-        let mut pause = RESUME_PAUSES.0;
-        while self.is_resuming() && stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+        let mut backoff = Backoff::new(FIRST_RESUME_PAUSE, LONGEST_RESUME_PAUSE);
+        while self.is_resuming() && stop.run_until_cancelled(tokio::time::sleep(backoff.next_pause())).await.is_some() {
             let _held = self.transition.lock().await;
             if self.is_resuming() && self.member.load().is_none() && !stop.is_cancelled() {
                 self.resume_or_record().await;
             }
-            pause = RESUME_PAUSES.1.min(pause * 2);
         }
     }
 

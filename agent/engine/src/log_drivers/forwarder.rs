@@ -11,6 +11,7 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use skep_io::backoff::Backoff;
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::LogLine;
 use tokio::sync::watch;
@@ -23,7 +24,8 @@ use super::receiver::{Encoder, Receiver, Retry};
 use crate::logs::{Files, Position, on_disk};
 
 /// Shortest and longest delay between checks for new lines; it doubles while none arrive.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// Wait after the first failure, which may only be a receiver that was restarted.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 /// Longest wait between two attempts, unless the options ask for a longer one.
@@ -173,7 +175,8 @@ impl Forwarder {
         let (mut files, lost) = on_disk(move || Files::resume(log, from)).await?;
         let mut resumed = Some((files.position(), lost));
         let mut connection: Option<Connection> = None;
-        let (mut pause, mut end) = (PAUSES.0, None);
+        let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
+        let mut end = None;
         loop {
             let lines;
             (files, lines) = self.next_lines(files).await?;
@@ -202,11 +205,12 @@ impl Forwarder {
                 }
                 tokio::select! {
                     _ = progress.changed() => {}
-                    () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSES.1),
+                    () = tokio::time::sleep(backoff.next_pause()) => {}
                 }
                 continue;
             }
-            (pause, end) = (PAUSES.0, None);
+            backoff.reset();
+            end = None;
             let connection = match &mut connection {
                 Some(connection) => connection,
                 None => {

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use skep_io::backoff::Backoff;
 use skep_proto::model::engine::{LogLine, LogQuery, OutputStream};
 use tokio::sync::mpsc;
 
@@ -24,7 +25,8 @@ pub(crate) use self::files::{Files, Position};
 /// Lines buffered for a slow client before reading pauses.
 const LINES: usize = 256;
 /// Shortest and longest delay between checks for new lines; it doubles while none arrive.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Lines of the log at `path`, oldest first. When following, the stream ends after `ended` has resolved and the
 /// remaining lines were read, with its error if it has one. A missing log is empty.
@@ -49,7 +51,7 @@ async fn send_lines(
     let mut end = (!query.follow).then_some(Ok(()));
     let tail = query.tail;
     let mut files = on_disk(move || Files::open(path, tail)).await?;
-    let mut pause = PAUSES.0;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
     // The log grows while it is read.
     let mut left = if query.follow { None } else { tail };
     loop {
@@ -69,11 +71,11 @@ async fn send_lines(
             tokio::select! {
                 result = &mut ended => end = Some(result),
                 () = to.closed() => return Ok(()),
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(PAUSES.1),
+                () = tokio::time::sleep(backoff.next_pause()) => {}
             }
             continue;
         }
-        pause = PAUSES.0;
+        backoff.reset();
         for line in lines {
             if left == Some(0) || query.until_nanos.is_some_and(|until| line.at_nanos > until) {
                 return Ok(());

@@ -8,6 +8,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_io::backoff::Backoff;
 use skep_proto::model::status::{ContainerRun, PodContainerState, PodStatus, Reason, TaskPhase};
 use skep_proto::model::{HealthStatus, TaskStatus, Timestamp};
 use tokio::time::Instant;
@@ -31,7 +32,8 @@ pub(super) struct Runs {
     was_ready: bool,
     /// The last run that ended by itself, and why it failed.
     last: Option<(ContainerRun, Option<Reason>)>,
-    pause: Duration,
+    /// `None` if the next pause is the first one.
+    backoff: Option<Backoff>,
     /// When the next attempt may begin; `None` until an end has been counted.
     due: Option<Instant>,
     /// Since when it waits for its dependencies after a boot.
@@ -93,8 +95,11 @@ impl Worker {
             _ => self.run_until_now(exit),
         };
         let was_good = self.runs.was_ready && run.finished_at.since(run.started_at) >= GOOD_RUN;
-        self.runs.pause = if was_good { FIRST_PAUSE } else { (self.runs.pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE) };
-        self.runs.due = Some(Instant::now() + self.runs.pause);
+        if was_good {
+            self.runs.backoff = None;
+        }
+        let pause = self.runs.backoff.get_or_insert_with(|| Backoff::new(FIRST_PAUSE, LONGEST_PAUSE)).next_pause();
+        self.runs.due = Some(Instant::now() + pause);
         let reason = step::reason_of_end(&self.situation, exit);
         self.runs.last = Some((run, reason.clone()));
         let status = TaskStatus { at: run.finished_at, reason, exit_code: Some(exit.code), ..self.status.clone() };
@@ -143,7 +148,9 @@ impl Worker {
 
     pub(super) async fn restart(&mut self, cause: Cause) {
         if cause == Cause::Stopped {
-            (self.runs.due, self.runs.pause, self.runs.obstacle) = (None, Duration::ZERO, None);
+            self.runs.due = None;
+            self.runs.backoff = None;
+            self.runs.obstacle = None;
         }
         let (deps, unit, mut goal) = (Arc::clone(&self.deps), self.unit.clone(), self.goal.clone());
         let is_due = tokio::select! {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
+use skep_io::backoff::Backoff;
 use skep_proto::model::transfer::{AssignedVolume, TransferStage};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
@@ -21,15 +22,22 @@ const SHORT: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(5);
 /// The pause after a connection has failed. The first one often does, when the source gets its assignment later.
 const RECONNECT: Duration = Duration::from_millis(100);
+const LONGEST_RECONNECT: Duration = Duration::from_millis(1600);
 /// How long connections may fail without a complete pass in between. The managers notice a lost node earlier.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A series of failed connections.
+struct Outage {
+    since: Instant,
+    backoff: Backoff,
+}
 
 impl Mover {
     pub(super) async fn receive(&self, volume: &AssignedVolume, report: &Report) -> Result<(), TransferError> {
         if self.store.is_sealed(&volume.name, volume.epoch).await {
             return Ok(());
         }
-        let mut failing: Option<(Instant, u32)> = None;
+        let mut failing: Option<Outage> = None;
         loop {
             let began = Instant::now();
             let error = match self.download(volume, report, &mut failing).await {
@@ -38,13 +46,17 @@ impl Mover {
             };
             debug!(volume = volume.name, %error, "the connection for a move has failed");
             // A connection that lasted has copied something, which the next one keeps.
-            let known = failing.filter(|_| began.elapsed() < 2 * RECONNECT_TIMEOUT);
-            let (since, failures) = known.unwrap_or_else(|| (Instant::now(), 0));
-            if since.elapsed() >= RECONNECT_TIMEOUT {
+            if began.elapsed() >= 2 * RECONNECT_TIMEOUT {
+                failing = None;
+            }
+            let outage = failing.get_or_insert_with(|| Outage {
+                since: Instant::now(),
+                backoff: Backoff::new(RECONNECT, LONGEST_RECONNECT),
+            });
+            if outage.since.elapsed() >= RECONNECT_TIMEOUT {
                 return Err(error);
             }
-            failing = Some((since, failures + 1));
-            sleep(RECONNECT * 2u32.pow(failures.min(4))).await;
+            sleep(outage.backoff.next_pause()).await;
         }
     }
 
@@ -52,7 +64,7 @@ impl Mover {
         &self,
         volume: &AssignedVolume,
         report: &Report,
-        failing: &mut Option<(Instant, u32)>,
+        failing: &mut Option<Outage>,
     ) -> Result<(), TransferError> {
         let mut download = self.store.download(&volume.name, volume.epoch, peer(volume)?).await?;
         if self.last_pass_due(volume).now_or_never().is_none() {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use skep_io::backoff::Backoff;
 use skep_proto::model::NodeId;
 use skep_proto::model::standby::{LEASE_WAIT, StandbyOrder};
 use skep_proto::model::transfer::{TransferPeer, TransferReport, TransferStage, VolumeOrders};
@@ -17,10 +18,12 @@ use crate::workers::{Report, persist, wait_for};
 
 /// The first pause after a connection has failed; the owner may get its order later than this node.
 const RECONNECT: Duration = Duration::from_millis(250);
+const LONGEST_RECONNECT: Duration = Duration::from_secs(4);
 /// Connections that fail for longer are reported.
 const REPORT_FAILURE_AFTER: Duration = Duration::from_secs(30);
 /// The first pause after a failed round. Each may have frozen the owner's containers, so the pauses grow.
 const AFTER_FAILURE: Duration = Duration::from_secs(10);
+const LONGEST_AFTER_FAILURE: Duration = Duration::from_secs(640);
 /// A copy from before this machine's boot takes over no sooner after it. When all machines reboot together, the owner may
 /// have had no manager to announce that to.
 const AFTER_BOOT: Duration = Duration::from_secs(120);
@@ -221,8 +224,9 @@ impl Protector {
     async fn follow(&self, order: &StandbyOrder, grants: &Registration<'_>, rounds: &Rounds) -> ! {
         let Rounds { report, copied, succeed, hurry } = rounds;
         grants.update(|grantor| grantor.owner = order.owner.map(|owner| owner.node));
-        // Broken connections and failed rounds since the last good round.
-        let (mut succeeded, mut failures) = (Instant::now(), [0u32; 2]);
+        let mut succeeded = Instant::now();
+        let mut after_broken_connection = Backoff::new(RECONNECT, LONGEST_RECONNECT);
+        let mut after_failed_round = Backoff::new(AFTER_FAILURE, LONGEST_AFTER_FAILURE);
         loop {
             let rounds = async {
                 let owner =
@@ -237,7 +241,9 @@ impl Protector {
                     if last_round.is_some() {
                         follower.inspect().await?;
                     }
-                    (succeeded, failures) = (Instant::now(), [0; 2]);
+                    succeeded = Instant::now();
+                    after_broken_connection.reset();
+                    after_failed_round.reset();
                     report.stage(TransferStage::CaughtUp);
                     copied.send_replace(Some(requested));
                     succeed.send_replace(true);
@@ -260,12 +266,10 @@ impl Protector {
             };
             let Err::<!, _>(error) = rounds.await;
             succeed.send_replace(false);
-            let (count, first_pause, doublings) = match error {
-                TransferError::Connection(_) => (&mut failures[0], RECONNECT, 4),
-                TransferError::Permanent(_) => (&mut failures[1], AFTER_FAILURE, 6),
+            let pause = match error {
+                TransferError::Connection(_) => after_broken_connection.next_pause(),
+                TransferError::Permanent(_) => after_failed_round.next_pause(),
             };
-            let pause = first_pause * 2u32.pow(*count);
-            *count = (*count + 1).min(doublings);
             debug!(volume = order.volumes[0], %error, "a standby was not updated");
             if matches!(error, TransferError::Permanent(_))
                 || succeeded.elapsed() > order.interval + REPORT_FAILURE_AFTER

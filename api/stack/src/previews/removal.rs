@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_backend::ControlError;
 use skep_backend::state::ClusterState;
+use skep_io::backoff::Backoff;
 use skep_operations::Backend;
 use skep_proto::model::document::Kind;
 use skep_proto::model::route::closed::ClosedRoute;
@@ -19,7 +20,8 @@ use super::places;
 use crate::{StackError, Stacks, inventory};
 
 /// Between two attempts. Containers stop within seconds, and a lost node may stay away for days.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(10));
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
 /// The removals of one leader, by stack. They stop when this is dropped, and the next leader repeats them.
 #[derive(Default)]
@@ -41,15 +43,14 @@ impl Removals {
 }
 
 async fn finish(backend: Backend, project: String, stack: String) {
-    let mut pause = PAUSES.0;
+    let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
     while let Err(error) = attempt(&backend, &project, &stack).await {
         let why = clip(&error.to_string()).to_owned();
         let record = async { super::update(&*backend.control()?, &stack, |one| one.remains = Some(why.clone())).await };
         if let Err(error) = record.await {
             tracing::info!(stack, %error, "the removal of a preview is repeated");
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSES.1);
+        sleep(backoff.next_pause()).await;
     }
 }
 

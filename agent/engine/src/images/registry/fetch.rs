@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::Retryable;
 use bytes::Bytes;
 use rand::RngExt;
 use reqwest::header::{ACCEPT, LINK, RANGE};
 use reqwest::{Client, RequestBuilder, Response, StatusCode, Url};
+use skep_io::backoff::Backoff;
 use skep_io::task::boxed;
 use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
@@ -20,11 +22,12 @@ use super::http::{MAX_ANSWER, next_chunk, read_answer, shown};
 use super::{ACCEPTED, Session};
 
 /// Attempts for a document. Few, because the client sees no progress during them.
-pub const DOCUMENT_ATTEMPTS: u32 = 3;
+pub const DOCUMENT_ATTEMPTS: usize = 3;
 /// Attempts for a blob without progress; every received byte resets the count.
-const BLOB_ATTEMPTS: u32 = 6;
+const BLOB_ATTEMPTS: usize = 6;
 /// Delay after the first failure. It doubles with each failure, plus up to half at random.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
+const MAX_WAIT: Duration = Duration::from_millis(51_200);
 /// Tags requested per page.
 const TAGS_AT_ONCE: usize = 1000;
 /// Limit on the tags of a repository, and on the bytes of one page of them.
@@ -135,7 +138,7 @@ impl Session {
         mut partial: Partial,
         progress: Progress,
     ) -> Result<Partial, ImageError> {
-        let mut failures = 0;
+        let mut pauses = pauses_between(BLOB_ATTEMPTS);
         if partial.len() > blob.size {
             partial.restart()?;
         }
@@ -144,20 +147,18 @@ impl Session {
             let (back, result) = self.blob_once(blob, partial, &progress).await?;
             partial = back;
             if partial.len() > before {
-                failures = 0;
+                pauses = pauses_between(BLOB_ATTEMPTS);
             }
-            match result {
-                Ok(()) => {}
-                Err(error) if error.is_temporary() && failures + 1 < BLOB_ATTEMPTS => {
-                    tracing::debug!(
-                        blob = %blob.digest, at = partial.len(), %error,
-                        "the download was interrupted and will be resumed"
-                    );
-                    tokio::time::sleep(wait_after(failures)).await;
-                    failures += 1;
-                }
-                Err(error) => return Err(error),
+            let Err(error) = result else { continue };
+            if !error.is_temporary() {
+                return Err(error);
             }
+            let Some(pause) = pauses.next() else { return Err(error) };
+            tracing::debug!(
+                blob = %blob.digest, at = partial.len(), %error,
+                "the download was interrupted and will be resumed"
+            );
+            tokio::time::sleep(pause).await;
         }
         Ok(partial)
     }
@@ -268,24 +269,22 @@ pub async fn write_chunks(
 
 /// Runs `attempt` until it succeeds, fails permanently, or has failed `attempts` times.
 pub async fn retrying<T, F: Future<Output = Result<T, ImageError>>>(
-    attempts: u32,
+    attempts: usize,
     attempt: impl Fn() -> F,
 ) -> Result<T, ImageError> {
-    let mut failures = 0;
-    loop {
-        match attempt().await {
-            Err(error) if error.is_temporary() && failures + 1 < attempts => {
-                tracing::debug!(%error, "retrying the request to the registry");
-                tokio::time::sleep(wait_after(failures)).await;
-                failures += 1;
-            }
-            result => return result,
-        }
-    }
+    attempt
+        .retry(pauses_between(attempts))
+        .when(ImageError::is_temporary)
+        .notify(|error, _| tracing::debug!(%error, "retrying the request to the registry"))
+        .await
+}
+
+/// The pauses between that many attempts.
+pub fn pauses_between(attempts: usize) -> impl backon::Backoff {
+    Backoff::new(FIRST_WAIT, MAX_WAIT).take(attempts - 1).map(with_jitter)
 }
 
 /// The random part keeps a cluster's nodes from retrying at the same moment.
-pub fn wait_after(failures: u32) -> Duration {
-    let wait = FIRST_WAIT * 2u32.pow(failures.min(8));
+fn with_jitter(wait: Duration) -> Duration {
     wait + wait.mul_f64(rand::rng().random_range(0.0..0.5))
 }

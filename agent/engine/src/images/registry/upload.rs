@@ -17,10 +17,10 @@ use tokio_util::io::ReaderStream;
 use super::super::error::ImageError;
 use super::READ_TIMEOUT;
 use super::access::Access;
-use super::fetch::{DOCUMENT_ATTEMPTS, Progress, retrying, wait_after};
+use super::fetch::{DOCUMENT_ATTEMPTS, Progress, pauses_between, retrying};
 
 /// Attempts for a blob without progress; every byte that the registry keeps resets the count.
-const ATTEMPTS: u32 = 6;
+const ATTEMPTS: usize = 6;
 /// Bytes read from disk at once.
 const CHUNK: usize = 256 * 1024;
 /// How long a registry may take to verify and store a blob that it has received. Some copy it to slow storage.
@@ -123,12 +123,14 @@ impl Access {
         mut session: Option<Session>,
         progress: Progress,
     ) -> Result<(), ImageError> {
-        let (mut failures, mut resumed) = (0, false);
+        let mut pauses = pauses_between(ATTEMPTS);
+        let mut has_failed = false;
+        let mut resumed = false;
         loop {
             let mut current = match session.take() {
                 Some(session) => session,
                 // The answer to an upload that succeeded may have been lost.
-                None if failures > 0 && self.has_blob(repository, &blob.digest).await.unwrap_or(false) => return Ok(()),
+                None if has_failed && self.has_blob(repository, &blob.digest).await.unwrap_or(false) => return Ok(()),
                 None => retrying(DOCUMENT_ATTEMPTS, || self.begin(repository, None)).await?.ok_or_else(|| {
                     ImageError::Refused(format!("registry {} did not begin an upload", self.registry))
                 })?,
@@ -148,15 +150,13 @@ impl Access {
             }
             session = self.progress_of(current, blob.size).await;
             if session.as_ref().is_some_and(|session| session.received > before) {
-                failures = 0;
+                pauses = pauses_between(ATTEMPTS);
             }
-            if failures + 1 >= ATTEMPTS {
-                return Err(error);
-            }
+            let Some(pause) = pauses.next() else { return Err(error) };
             resumed = session.as_ref().is_some_and(|session| session.received > 0);
             tracing::debug!(blob = %blob.digest, %error, resumed, "the upload was interrupted");
-            tokio::time::sleep(wait_after(failures)).await;
-            failures += 1;
+            tokio::time::sleep(pause).await;
+            has_failed = true;
         }
     }
 

@@ -76,7 +76,7 @@ async fn lines_arrive_once_though_receiver_and_daemon_restart() {
     let mut received = accept(&listener).await;
     expect(&mut received, 5010..5020).await;
     while PositionFile::open(&log.path()).unwrap().1.line < 5020 {
-        tokio::time::sleep(PAUSES.0).await;
+        tokio::time::sleep(FIRST_PAUSE).await;
     }
     // The daemon is killed, and the container continues and ends.
     first.abort();

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use skep_io::backoff::Backoff;
 use skep_proto::model::view::{NetworkView, Peer};
 use skep_proto::model::{NodeId, TaskId};
 
@@ -118,10 +119,9 @@ impl Inner {
 }
 
 async fn watch(inner: Weak<Inner>, mut tasks: Vec<TaskId>) {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
     while !tasks.is_empty() {
-        tokio::time::sleep(pause).await;
-        pause = MAX_PAUSE.min(pause * 2);
+        tokio::time::sleep(backoff.next_pause()).await;
         let Some(inner) = inner.upgrade() else { return };
         let view = inner.state().view.clone();
         let withdrawn: Vec<_> =

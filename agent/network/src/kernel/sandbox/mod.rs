@@ -15,6 +15,7 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use skep_io::backoff::Backoff;
 use skep_proto::model::NetworkId;
 
 use self::links::task_link;
@@ -44,7 +45,7 @@ use crate::sys::netns::{self, Netns};
 
 const LOOPBACK: u32 = 1;
 /// How often to check whether a namespace has ended, and the longest pause between checks: 600 ms in total.
-const NAMESPACE_END_POLLS: u32 = 34;
+const NAMESPACE_END_POLLS: usize = 34;
 const NAMESPACE_END_POLL: Duration = Duration::from_millis(20);
 /// An existing sandbox.
 #[derive(Debug)]
@@ -437,8 +438,7 @@ fn take_links(inner: &Inner, record: &Record, links: &[SandboxLink], with_netns:
 /// whereas deleting a link by itself waits until every CPU has released it: some 20 ms on a busy host, under the single
 /// rtnetlink lock. A process that is still in the namespace keeps it alive; the links are deleted then.
 fn wait_until_gone(node: &Rtnl, links: &[String]) -> Result<(), NetworkError> {
-    let mut pause = Duration::from_millis(1);
-    for _ in 0..NAMESPACE_END_POLLS {
+    for pause in Backoff::new(Duration::from_millis(1), NAMESPACE_END_POLL).take(NAMESPACE_END_POLLS) {
         let mut left = false;
         for link in links {
             left |= node.index_of(link).step("read a link")?.is_some();
@@ -447,7 +447,6 @@ fn wait_until_gone(node: &Rtnl, links: &[String]) -> Result<(), NetworkError> {
             break;
         }
         std::thread::sleep(pause);
-        pause = (pause * 2).min(NAMESPACE_END_POLL);
     }
     Ok(())
 }

@@ -7,11 +7,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use backon::Retryable;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{Certificate, ClientOptions, GetOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use skep_io::backoff::Backoff;
 use skep_mirror::tree::shown;
 use skep_proto::model::backup::BUCKET_IN_HOST;
 use skep_proto::model::repository::Bucket;
@@ -30,7 +32,8 @@ const TEMPORARY: [&str; 5] = ["SlowDown", "RequestTimeout", "InternalError", "Se
 /// How long a job that has begun waits for its bucket, as restic does.
 const OUTAGE: Duration = Duration::from_secs(15 * 60);
 /// The first and the longest pause between two attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 /// What Amazon and MinIO answer to an upload without a checksum into a bucket with a default retention.
 const NO_CHECKSUM: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
 
@@ -108,19 +111,11 @@ impl S3 {
             Kind::Config | Kind::Probe | Kind::Lock => (self.request_timeout, Duration::ZERO),
             Kind::Key | Kind::Snapshot | Kind::Index | Kind::Pack => (OUTAGE + 2 * TRANSFER_TIMEOUT, OUTAGE),
         };
-        let repeated = async {
-            let (mut pause, mut failing_since) = (PAUSES.0, None);
-            loop {
-                match call().await {
-                    Err(error)
-                        if self.is_temporary(&error)
-                            && failing_since.get_or_insert_with(Instant::now).elapsed() < patience => {}
-                    ended => return ended,
-                }
-                tokio::time::sleep(pause).await;
-                pause = PAUSES.1.min(2 * pause);
-            }
-        };
+        let mut failing_since: Option<Instant> = None;
+        let attempt = || async { call().await };
+        let repeated = attempt.retry(Backoff::new(FIRST_PAUSE, LONGEST_PAUSE)).when(|error| {
+            self.is_temporary(error) && failing_since.get_or_insert_with(Instant::now).elapsed() < patience
+        });
         match self.runtime.block_on(async { tokio::time::timeout(limit, repeated).await }) {
             Err(_) => Err(Error::Unreachable { cause: format!("no answer came within {} s", limit.as_secs()) }),
             Ok(Ok(value)) => Ok(Some(value)),
