@@ -11,6 +11,7 @@ pub mod git;
 pub mod glob;
 pub mod labels;
 pub mod model;
+pub mod origin;
 pub mod path;
 pub mod percent;
 pub mod platform;

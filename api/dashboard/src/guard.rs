@@ -12,6 +12,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use skep_backend::ControlError;
 use skep_operations::access::{self, Credential};
+use skep_proto::origin::is_same_host;
 
 use crate::routes::{failed, html};
 use crate::session::{self, Session};
@@ -102,7 +103,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
         return site == "same-origin";
     }
     match (text(headers, &ORIGIN), text(headers, &HOST)) {
-        (Some(origin), Some(host)) => origin.split_once("://").is_some_and(|(_, from)| from == host),
+        (Some(origin), Some(host)) => is_same_host(origin, host),
         (Some(_), None) => false,
         (None, _) => headers.contains_key(AUTHORIZATION),
     }

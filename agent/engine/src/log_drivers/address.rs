@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use url::{ParseError, Url};
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Address {
     /// `HOST:PORT`, as all below.
@@ -22,14 +24,16 @@ pub enum AddressError {
     RelativePath,
     #[error("the protocol {protocol} is unknown")]
     UnknownProtocol { protocol: String },
-    #[error("an IPv6 address ends with ]")]
-    UnclosedBracket,
+    #[error("{0}")]
+    Malformed(ParseError),
+    #[error("it may have only a host and a port")]
+    NotOnlyHost,
     #[error("it has no host")]
     NoHost,
     #[error("it has no port")]
     NoPort,
     #[error("{port} is not a port")]
-    InvalidPort { port: String },
+    InvalidPort { port: u16 },
 }
 
 impl Address {
@@ -38,33 +42,41 @@ impl Address {
     /// # Errors
     /// A sentence that says what is wrong.
     pub fn read(text: &str, port: Option<u16>) -> Result<Self, AddressError> {
-        let (protocol, rest) = text.split_once("://").ok_or(AddressError::NoProtocol)?;
-        let path = || if rest.starts_with('/') { Ok(rest.into()) } else { Err(AddressError::RelativePath) };
-        let host = || with_port(rest.trim_end_matches('/'), port);
-        Ok(match protocol {
-            "udp" => Self::Udp(host()?),
-            "tcp" => Self::Tcp(host()?),
-            "tcp+tls" | "tls" => Self::Tls(host()?),
-            "unix" => Self::Unix(path()?),
-            "unixgram" => Self::Unixgram(path()?),
-            other => return Err(AddressError::UnknownProtocol { protocol: other.to_owned() }),
-        })
+        // The path of a socket is no URL: its `?`, `%` and spaces are literal.
+        if let Some(path) = text.strip_prefix("unix://") {
+            return socket(path).map(Self::Unix);
+        }
+        if let Some(path) = text.strip_prefix("unixgram://") {
+            return socket(path).map(Self::Unixgram);
+        }
+        let url = match Url::parse(text) {
+            Ok(url) if url.has_authority() => url,
+            Ok(_) | Err(ParseError::RelativeUrlWithoutBase) => return Err(AddressError::NoProtocol),
+            Err(error) => return Err(AddressError::Malformed(error)),
+        };
+        match url.scheme() {
+            "udp" => with_port(&url, port).map(Self::Udp),
+            "tcp" => with_port(&url, port).map(Self::Tcp),
+            "tcp+tls" | "tls" => with_port(&url, port).map(Self::Tls),
+            other => Err(AddressError::UnknownProtocol { protocol: other.to_owned() }),
+        }
     }
 }
 
-fn with_port(host: &str, default: Option<u16>) -> Result<String, AddressError> {
-    // An IPv6 address stands in brackets.
-    let name = match host.strip_prefix('[') {
-        Some(rest) => rest.split_once(']').ok_or(AddressError::UnclosedBracket)?,
-        None => host.find(':').map_or((host, ""), |at| host.split_at(at)),
-    };
-    match name {
-        ("", _) => Err(AddressError::NoHost),
-        (_, "") => default.map(|port| format!("{host}:{port}")).ok_or(AddressError::NoPort),
-        (_, port) if port.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok_and(|port| port > 0)) => {
-            Ok(host.to_owned())
-        }
-        (_, port) => Err(AddressError::InvalidPort { port: port.trim_start_matches(':').to_owned() }),
+fn socket(path: &str) -> Result<PathBuf, AddressError> {
+    if path.starts_with('/') { Ok(path.into()) } else { Err(AddressError::RelativePath) }
+}
+
+fn with_port(url: &Url, default: Option<u16>) -> Result<String, AddressError> {
+    let host = url.host_str().ok_or(AddressError::NoHost)?;
+    let has_path = !url.path().trim_end_matches('/').is_empty();
+    if has_path || url.authority().contains('@') || url.query().is_some() || url.fragment().is_some() {
+        return Err(AddressError::NotOnlyHost);
+    }
+    match url.port().or(default) {
+        None => Err(AddressError::NoPort),
+        Some(0) => Err(AddressError::InvalidPort { port: 0 }),
+        Some(port) => Ok(format!("{host}:{port}")),
     }
 }
 
@@ -89,6 +101,8 @@ mod tests {
         {
             assert!(read(wrong).is_err(), "{wrong}");
         }
+        assert_eq!(read("tcp://a:1/logs"), Err(AddressError::NotOnlyHost));
+        assert_eq!(read("log.example:514"), Err(AddressError::NoProtocol));
         assert!(Address::read("udp://a", None).is_err());
         assert_eq!((host("[::1]:5"), host("a.b:5")), ("::1", "a.b"));
     }

@@ -13,6 +13,7 @@ use http::{HeaderMap, StatusCode};
 use skep_observe::undo::undo;
 use skep_proto::model::action::Action;
 use skep_proto::model::role::Role;
+use url::{Position, Url};
 
 use super::{failed, html};
 use crate::session::Session;
@@ -63,14 +64,17 @@ pub async fn perform(
     let result = result.map(|()| undo(&action, &before.overview)).map_err(|error| error.to_string());
     let is_removed = result.is_ok() && matches!(action, Action::Remove { .. });
     app.keep_note(&session, Note { command, result });
-    Redirect::to(if is_removed { "/services" } else { back(&headers) }).into_response()
+    let target = if is_removed { "/services".to_owned() } else { back(&headers) };
+    Redirect::to(&target).into_response()
 }
 
 /// The path of the page with the form. Only our own pages get here, but a redirect must not leave the site.
-fn back(headers: &HeaderMap) -> &str {
+fn back(headers: &HeaderMap) -> String {
     let referer = headers.get(REFERER).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let path = referer.split_once("://").and_then(|(_, rest)| rest.find('/').map(|at| &rest[at..]));
-    path.filter(|path| !path.starts_with("//") && !path.starts_with("/login/") && *path != "/do").unwrap_or("/")
+    let Ok(page) = Url::parse(referer) else { return "/".to_owned() };
+    let path = &page[Position::BeforePath..Position::AfterQuery];
+    let is_own = matches!(page.scheme(), "http" | "https") && !path.starts_with("//");
+    if is_own && !path.starts_with("/login/") && path != "/do" { path.to_owned() } else { "/".to_owned() }
 }
 
 impl App {
@@ -102,10 +106,11 @@ mod tests {
     fn the_way_back_stays_on_this_site() {
         let from = |referer: &'static str| {
             let headers = HeaderMap::from_iter([(REFERER, HeaderValue::from_static(referer))]);
-            back(&headers).to_owned()
+            back(&headers)
         };
         assert_eq!(from("http://127.0.0.1:7443/services/web?x=1"), "/services/web?x=1");
         assert_eq!(from("http://a//evil.example"), "/");
+        assert_eq!(from("view-source:http://other.example"), "/");
         assert_eq!((from("nonsense"), from("http://a")), ("/".to_owned(), "/".to_owned()));
     }
 }

@@ -12,6 +12,7 @@ use hyper_util::rt::TokioIo;
 use skep_backend::engine::Attached;
 use skep_docker_json::detach::Detach;
 use skep_operations::stream_end::{Linger, finish_input};
+use skep_proto::origin::is_same_host;
 use tokio::io::AsyncWriteExt;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
@@ -38,7 +39,7 @@ pub(crate) fn handshake(headers: &HeaderMap) -> Result<Response, ApiError> {
         return Err(ApiError::bad_request("this route needs a WebSocket: the request has no handshake (RFC 6455)"));
     }
     let (origin, host) = (text(ORIGIN), text(HOST));
-    if !origin.is_empty() && origin.split_once("://").is_none_or(|(_, of)| of != host) {
+    if !origin.is_empty() && !is_same_host(origin, host) {
         return Err(ApiError::forbidden(format!("a page of {origin} may not attach to containers of {host}")));
     }
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use http::Uri;
 use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
 
 use super::Registries;
@@ -32,17 +33,19 @@ impl FromStr for Mirror {
 
     /// Accepts what dockerd does (moby `registry/config.go`, `ValidateMirror`).
     fn from_str(text: &str) -> Result<Self, MirrorError> {
-        let Some((scheme @ ("http" | "https"), rest)) = text.split_once("://") else {
-            return Err(MirrorError::Scheme { text: text.to_owned() });
-        };
-        let host = rest.trim_suffix('/');
-        if host.contains(['/', '?', '#']) {
-            return Err(MirrorError::Path { text: text.to_owned() });
-        }
-        // Logs and `docker info` show the address.
-        if host.contains('@') {
+        // Logs and `docker info` show the address, and so do the other errors.
+        if text.contains('@') {
             return Err(MirrorError::Login);
         }
+        // Unlike `Url`, this keeps a default port, which is a part of the name in `certs.d`.
+        let uri: Uri = text.parse().map_err(|_| MirrorError::Host { text: text.to_owned() })?;
+        let Some(scheme @ ("http" | "https")) = uri.scheme_str() else {
+            return Err(MirrorError::Scheme { text: text.to_owned() });
+        };
+        if uri.path() != "/" || text.contains(['?', '#']) {
+            return Err(MirrorError::Path { text: text.to_owned() });
+        }
+        let host = uri.authority().map_or("", |authority| authority.as_str());
         if Reference::parse_untagged(&format!("{host}/a")).is_ok_and(|reference| reference.registry() == host) {
             return Ok(Self { tls: scheme == "https", host: host.to_owned() });
         }
@@ -79,6 +82,7 @@ mod tests {
         assert_eq!(shown("https://mirror.example").as_deref(), Some("https://mirror.example/"));
         assert_eq!(shown("http://10.0.0.1:5000/").as_deref(), Some("http://10.0.0.1:5000/"));
         assert_eq!(shown("http://cache").as_deref(), Some("http://cache/"));
+        assert_eq!(shown("https://m.example:443").as_deref(), Some("https://m.example:443/"));
         for wrong in ["mirror.example", "ftp://m.example", "https://m.example/path", "https://u:p@m.example", "http://"]
         {
             assert_eq!(shown(wrong), None, "{wrong}");
