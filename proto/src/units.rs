@@ -46,21 +46,39 @@ pub fn parse_lenient_duration(text: &str) -> Option<Duration> {
     parse_duration(text).or_else(|| text.parse::<jiff::SignedDuration>().ok()?.try_into().ok())
 }
 
-/// A duration in a setting: also `1d`, `2 weeks` and `1y`. A day has 24 hours, and a year 365 days.
+/// A duration in a setting: also `1d`, `2 weeks`, `1w2d` and `1y`. A day has 24 hours, and a year 365 days.
 pub fn parse_typed_duration(text: &str) -> Option<Duration> {
-    let (number, rest) = split_number(text);
-    let rest = rest.trim_start();
-    let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len()));
-    let days = match unit.to_ascii_lowercase().as_str() {
-        "d" | "day" | "days" => 1,
-        "w" | "week" | "weeks" => 7,
-        "y" | "year" | "years" => 365,
-        // `1M` could be a month.
-        _ if unit == "M" => return None,
-        _ => return parse_lenient_duration(text).or_else(|| parse_lenient_duration(&text.to_ascii_lowercase())),
-    };
-    let whole = Duration::from_secs(scale(number, days * 86_400)?.try_into().ok()?);
-    if rest.is_empty() { Some(whole) } else { whole.checked_add(parse_lenient_duration(rest.trim_start())?) }
+    let mut total = Duration::ZERO;
+    let mut rest = text;
+    loop {
+        let (number, tail) = split_number(rest);
+        let tail = tail.trim_start();
+        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(tail.len()));
+        let days = match unit.to_ascii_lowercase().as_str() {
+            "d" | "day" | "days" => 1,
+            "w" | "week" | "weeks" => 7,
+            "y" | "year" | "years" => 365,
+            // `1M` could be a month.
+            _ if unit == "M" => return None,
+            _ => break,
+        };
+        let seconds = scale(number, days * 86_400)?.try_into().ok()?;
+        total = total.checked_add(Duration::from_secs(seconds))?;
+        if tail.is_empty() {
+            return Some(total);
+        }
+        rest = tail.trim_start();
+    }
+    let time = parse_lenient_duration(rest).or_else(|| parse_lenient_duration(&rest.to_ascii_lowercase()))?;
+    total.checked_add(time)
+}
+
+/// A duration that may be negative: `-1h30m`, `2 days`, `P1D`. A day has 24 hours.
+pub fn parse_signed_duration(text: &str) -> Option<jiff::SignedDuration> {
+    if text == "0" {
+        return Some(jiff::SignedDuration::ZERO);
+    }
+    text.parse::<jiff::Span>().ok()?.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()
 }
 
 /// The shortest text in whole units that [`parse_duration`] reads: `1h30m`, `500ms`.
@@ -173,12 +191,22 @@ mod tests {
         let day = 86_400;
         let rows =
             [("1d", day), ("1.5 days", day * 3 / 2), ("1d12h", day * 3 / 2), ("2w", 14 * day), ("1Y", 365 * day)];
-        for (text, seconds) in rows.into_iter().chain([("5min", 300), ("2H", 7200), ("90s", 90)]) {
+        for (text, seconds) in
+            rows.into_iter().chain([("1w2d3m", 9 * day + 180), ("5min", 300), ("2H", 7200), ("90s", 90)])
+        {
             assert_eq!(parse_typed_duration(text), Some(Duration::from_secs(seconds)), "{text}");
         }
         for wrong in ["", "d", "7", "-1d", "1M", "1d1", "99999999999999999y"] {
             assert_eq!(parse_typed_duration(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn signed_durations_may_be_negative_and_have_days() {
+        for (text, hours) in [("0", 0), ("-2h", -2), ("2 days", 48)] {
+            assert_eq!(parse_signed_duration(text), Some(jiff::SignedDuration::from_hours(hours)), "{text}");
+        }
+        assert_eq!(parse_signed_duration("1 month"), None);
     }
 
     proptest! {

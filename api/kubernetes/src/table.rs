@@ -209,7 +209,7 @@ fn cells(kind: &str, object: &Value, now: Timestamp) -> Vec<Value> {
             let of = &event["involvedObject"];
             let name = format!("{}/{}", text(&of["kind"]).to_lowercase(), text(&of["name"]));
             let times = [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
-            let seen = times.into_iter().find_map(moment).map_or(age, |at| json!(span(now.since(at).as_secs())));
+            let seen = times.into_iter().find_map(moment).map_or(age, |at| json!(short_age(now.since(at).as_secs())));
             vec![
                 seen,
                 json!(text(&event["type"])),
@@ -346,11 +346,11 @@ fn moment(value: &Value) -> Option<Timestamp> {
 }
 
 fn age(created: &Value, now: Timestamp) -> String {
-    moment(created).map_or_else(|| "<unknown>".to_owned(), |at| span(now.since(at).as_secs()))
+    moment(created).map_or_else(|| "<unknown>".to_owned(), |at| short_age(now.since(at).as_secs()))
 }
 
 /// A duration as kubectl writes it (apimachinery `duration.HumanDuration`).
-fn span(seconds: u64) -> String {
+fn short_age(seconds: u64) -> String {
     let two = |big: u64, unit: &str, small: u64, of: &str| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{of}") }
     };
@@ -395,7 +395,7 @@ mod tests {
             (200_000, "2d7h"),
         ];
         for (seconds, expected) in cases {
-            assert_eq!(span(seconds), expected);
+            assert_eq!(short_age(seconds), expected);
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use skep_proto::model::ContainerSpec;
+use skep_proto::units::parse_lenient_duration;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Program {
@@ -97,6 +98,5 @@ impl Program {
 }
 
 pub fn duration(text: &str) -> anyhow::Result<Duration> {
-    let parsed: jiff::SignedDuration = text.parse().with_context(|| format!("write {text:?} like 5s or 2m"))?;
-    Ok(parsed.try_into()?)
+    parse_lenient_duration(text).with_context(|| format!("write {text:?} like 5s or 2m"))
 }

@@ -45,9 +45,9 @@ impl Fluentd {
         }
         // The log's files are the buffer, whatever its limit.
         options.size("fluentd-buffer-limit")?;
-        options.span("fluentd-async-reconnect-interval")?;
-        let wait = options.span("fluentd-retry-wait")?.unwrap_or(Retry::default().wait);
-        let (write, read) = (options.span("fluentd-write-timeout")?, options.span("fluentd-read-timeout")?);
+        options.duration("fluentd-async-reconnect-interval")?;
+        let wait = options.duration("fluentd-retry-wait")?.unwrap_or(Retry::default().wait);
+        let (write, read) = (options.duration("fluentd-write-timeout")?, options.duration("fluentd-read-timeout")?);
         let patience = write.unwrap_or_default().saturating_add(read.unwrap_or_default());
         Ok(Self {
             address,

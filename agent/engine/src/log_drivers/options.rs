@@ -175,8 +175,8 @@ impl<'a> Options<'a> {
         self.text(name).map(|text| parse_size(text).ok_or_else(|| self.invalid(name, text))).transpose()
     }
 
-    /// A span like `1s`, `500ms` or `1m30s`.
-    pub fn span(&mut self, name: &str) -> Result<Option<Duration>, OptionError> {
+    /// A duration like `1s`, `500ms` or `1m30s`.
+    pub fn duration(&mut self, name: &str) -> Result<Option<Duration>, OptionError> {
         self.text(name).map(|text| parse_duration(text).ok_or_else(|| self.invalid(name, text))).transpose()
     }
 

@@ -118,7 +118,7 @@ impl Output {
 
 /// The output of a probe that timed out, in Docker's words.
 pub fn timed_out(timeout: Duration, output: &Output) -> String {
-    let text = format!("Health check exceeded timeout ({})", span(timeout));
+    let text = format!("Health check exceeded timeout ({})", go_duration(timeout));
     match output.text() {
         output if output.is_empty() => text,
         output => format!("{text}: {output}"),
@@ -126,9 +126,9 @@ pub fn timed_out(timeout: Duration, output: &Output) -> String {
 }
 
 /// Go's format of durations: `1m30s`, `1.5s`, `200ms`.
-fn span(span: Duration) -> String {
-    let seconds = span.as_secs_f64();
-    match span.as_secs() {
+fn go_duration(duration: Duration) -> String {
+    let seconds = duration.as_secs_f64();
+    match duration.as_secs() {
         0 => format!("{}ms", seconds * 1000.0),
         1..60 => format!("{seconds}s"),
         minutes @ 60..3600 => format!("{}m{}s", minutes / 60, seconds % 60.0),

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use skep_proto::units::parse_signed_duration;
 
 use crate::names::{is_label, is_subdomain};
 use crate::schema::check::is_base64;
@@ -14,7 +15,7 @@ pub fn is_valid(format: &str, text: &str) -> bool {
         "cidr" => text.parse::<IpNet>().is_ok(),
         "date" => text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok(),
         "date-time" | "datetime" => !text.contains(' ') && text.parse::<jiff::Timestamp>().is_ok(),
-        "duration" => duration(text).is_some(),
+        "duration" => parse_signed_duration(text).is_some(),
         "email" => text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && !host.is_empty()),
         "hostname" => is_subdomain(&text.to_lowercase()),
         "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
@@ -25,11 +26,4 @@ pub fn is_valid(format: &str, text: &str) -> bool {
         "uuid" | "uuid3" | "uuid4" | "uuid5" => text.split('-').all(is_hex) && text.replace('-', "").len() == 32,
         _ => true,
     }
-}
-
-/// Go's durations, and the longer units and names that OpenAPI's format adds: `1h30m`, `2 days`.
-pub fn duration(text: &str) -> Option<jiff::SignedDuration> {
-    let days = jiff::SpanRelativeTo::days_are_24_hours();
-    let parsed = || text.parse::<jiff::Span>().ok()?.to_duration(days).ok();
-    if text == "0" { Some(jiff::SignedDuration::ZERO) } else { parsed() }
 }

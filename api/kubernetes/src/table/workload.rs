@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use skep_proto::model::Timestamp;
 
-use super::{moment, pairs, span, text};
+use super::{moment, pairs, short_age, text};
 
 fn count(value: &Value) -> u64 {
     value.as_u64().unwrap_or(0)
@@ -61,8 +61,8 @@ pub fn job(kind: &str, object: &Value, now: Timestamp, age: Value) -> Vec<Value>
     if kind == "CronJob" {
         let zone = spec["timeZone"].as_str().unwrap_or("<none>");
         let active = status["active"].as_array().map_or(0, Vec::len);
-        let last =
-            moment(&status["lastScheduleTime"]).map_or_else(|| "<none>".to_owned(), |at| span(now.since(at).as_secs()));
+        let last = moment(&status["lastScheduleTime"])
+            .map_or_else(|| "<none>".to_owned(), |at| short_age(now.since(at).as_secs()));
         let suspended = if spec["suspend"] == true { "True" } else { "False" };
         let of_pods = of_pods(&spec["jobTemplate"]["spec"]["template"]["spec"]);
         [json!(text(&spec["schedule"])), json!(zone), json!(suspended), json!(active), json!(last), age]
@@ -88,7 +88,7 @@ pub fn job(kind: &str, object: &Value, now: Timestamp, age: Value) -> Vec<Value>
             (completions, _) => format!("{succeeded}/{}", completions.unwrap_or(1)),
         };
         let end = moment(&status["completionTime"]).unwrap_or(now);
-        let took = moment(&status["startTime"]).map(|start| span(end.since(start).as_secs())).unwrap_or_default();
+        let took = moment(&status["startTime"]).map(|start| short_age(end.since(start).as_secs())).unwrap_or_default();
         [json!(state), json!(done), json!(took), age]
             .into_iter()
             .chain(of_pods(template))
@@ -105,7 +105,7 @@ pub fn pod(object: &Value, now: Timestamp, age: Value) -> Vec<Value> {
     let restarts = containers.iter().filter_map(|container| container["restartCount"].as_u64()).max().unwrap_or(0);
     let last = containers.iter().filter_map(|container| moment(&container["lastState"]["terminated"]["finishedAt"]));
     let restarts = match last.max() {
-        Some(last) => format!("{restarts} ({} ago)", span(now.since(last).as_secs())),
+        Some(last) => format!("{restarts} ({} ago)", short_age(now.since(last).as_secs())),
         None => restarts.to_string(),
     };
     let reasons = containers.iter().filter_map(|container| {

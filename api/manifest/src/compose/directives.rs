@@ -1,7 +1,7 @@
 //! Reads what a Compose file says about the apply itself: profiles, pulls, and life cycles.
 
 use skep_proto::model::stack::wanted::directives::{Directives, LifeCycle, Pull};
-use skep_proto::units::parse_duration;
+use skep_proto::units::parse_typed_duration;
 
 use super::service::service_name;
 use crate::Problems;
@@ -57,17 +57,7 @@ pub fn pull_period(policy: &str) -> Option<u64> {
         "always" | "refresh" => Some(0),
         "daily" => Some(DAY),
         "weekly" => Some(7 * DAY),
-        _ => {
-            let mut rest = policy.strip_prefix("every_").filter(|rest| !rest.is_empty())?;
-            let mut seconds = 0_u64;
-            for (unit, length) in [('w', 7 * DAY), ('d', DAY)] {
-                if let Some((count, after)) = rest.split_once(unit) {
-                    seconds = seconds.checked_add(count.parse::<u64>().ok()?.checked_mul(length)?)?;
-                    rest = after;
-                }
-            }
-            if rest.is_empty() { Some(seconds) } else { seconds.checked_add(parse_duration(rest)?.as_secs()) }
-        }
+        _ => Some(parse_typed_duration(policy.strip_prefix("every_")?)?.as_secs()),
     }
 }
 

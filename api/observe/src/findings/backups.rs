@@ -134,7 +134,7 @@ impl Source<'_> {
         let failure = history.failure.as_ref().filter(|failure| failure.reason != CANCELLED);
         let overdue_at = self.overdue_at(last_at).filter(|at| *at <= now);
         let last = match last_at {
-            Some(at) => format!("The last successful backup is {} old.", span(now.since(at))),
+            Some(at) => format!("The last successful backup is {} old.", age_in_words(now.since(at))),
             None => "No backup has succeeded yet.".to_owned(),
         };
         let (problem, cause, since) = match (failure, overdue_at) {
@@ -224,7 +224,7 @@ fn longest_interval(times: &Times) -> Option<Duration> {
 }
 
 /// Rounded down.
-pub fn span(duration: Duration) -> String {
+pub fn age_in_words(duration: Duration) -> String {
     match usize::try_from(duration.as_secs() / 60).unwrap_or(usize::MAX) {
         minutes @ ..120 => count(minutes, "minute"),
         minutes @ ..2880 => count(minutes / 60, "hour"),

@@ -202,7 +202,7 @@ fn failing(overview: &Overview, service: &ServiceOverview, outputs: &Outputs) ->
         let end = summary(last);
         let problem = match recent.len() {
             1 => format!("{name} has failed: {end}"),
-            n => format!("{name} keeps crashing: {end}, {n} times in the last {}", span(overview.now, first)),
+            n => format!("{name} keeps crashing: {end}, {n} times in the last {}", minutes_since(overview.now, first)),
         };
         (Code::ServiceCrashing, problem, node.map(|node| format!("The last task ran on {node}.")).unwrap_or_default())
     };
@@ -239,7 +239,7 @@ pub fn rollback(service: &str) -> Advice {
 }
 
 /// Minutes, rounded up.
-fn span(now: Timestamp, first: Timestamp) -> String {
+fn minutes_since(now: Timestamp, first: Timestamp) -> String {
     match now.since(first).as_secs() / 60 + 1 {
         1 => "minute".into(),
         n => format!("{n} minutes"),

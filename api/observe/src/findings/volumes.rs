@@ -6,7 +6,7 @@ use skep_proto::model::finding::Advice;
 use skep_proto::model::status::{Filter, Rejections, VolumeProblem};
 use skep_proto::model::{Availability, ClusterVolume, NodeState};
 
-use super::backups::span;
+use super::backups::age_in_words;
 use super::placement::Diagnosis;
 use crate::overview::{NodeOverview, Overview, ServiceOverview};
 
@@ -146,7 +146,7 @@ pub fn recoveries(overview: &Overview, record: &ClusterVolume) -> Vec<Advice> {
         advise("continue on the standby, which lacks the last writes", "failover", may_run && !record.is_leased)
     });
     let restore = record.backups.iter().flat_map(|history| &history.last).map(|last| {
-        let age = span(overview.now.since(last.at));
+        let age = age_in_words(overview.now.since(last.at));
         advise(&format!("restore the last backup, which is {age} old"), "restore", may_run)
     });
     failover.into_iter().chain(restore).collect()

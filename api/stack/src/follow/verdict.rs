@@ -7,6 +7,7 @@ use skep_operations::Backend;
 use skep_proto::model::follow::{Cause, Deployment};
 use skep_proto::model::history::HistoryQuery;
 use skep_proto::model::stack::release::{self, State};
+use skep_proto::units::parse_lenient_duration;
 use tokio::time::{Instant, sleep};
 
 use super::Failure;
@@ -30,8 +31,9 @@ pub async fn of(
         .rev()
         .find(|one| Some(one.revision) == current.revision && (current.apply.is_some() || one.state.is_open()));
     let Some(number) = own.map(|own| own.number).or(current.apply) else { return Ok(()) };
-    let limit = current.flags.as_ref().and_then(|flags| flags.timeout.as_ref()?.parse::<jiff::SignedDuration>().ok());
-    let (limit, start) = (limit.map(|limit| limit.unsigned_abs()).filter(|limit| !limit.is_zero()), Instant::now());
+    let timeout = current.flags.as_ref().and_then(|flags| flags.timeout.as_deref());
+    let limit = timeout.and_then(parse_lenient_duration).filter(|limit| !limit.is_zero());
+    let start = Instant::now();
     let text = loop {
         match StoredRelease::numbered(&*control.state(), stack, number).map(|one| one.release.state) {
             Some(State::Succeeded) => return Ok(()),

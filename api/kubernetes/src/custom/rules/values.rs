@@ -8,8 +8,8 @@ use base64::prelude::BASE64_STANDARD;
 use cel::objects::{Key, Map};
 use chrono::{DateTime, TimeDelta};
 use serde_json::Value;
+use skep_proto::units::parse_signed_duration;
 
-use crate::custom::formats;
 use crate::custom::schema::{Schema, Type};
 
 /// A field with such a name is also `__NAME__`.
@@ -57,7 +57,7 @@ fn formatted(format: &str, text: &str) -> Option<cel::Value> {
         "date" => cel::Value::Timestamp(DateTime::parse_from_rfc3339(&format!("{text}T00:00:00Z")).ok()?),
         "date-time" => cel::Value::Timestamp(DateTime::parse_from_rfc3339(text).ok()?),
         "duration" => {
-            cel::Value::Duration(TimeDelta::nanoseconds(formats::duration(text)?.as_nanos().try_into().ok()?))
+            cel::Value::Duration(TimeDelta::nanoseconds(parse_signed_duration(text)?.as_nanos().try_into().ok()?))
         }
         _ => return None,
     })

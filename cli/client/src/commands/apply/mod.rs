@@ -29,6 +29,7 @@ use skep_io::task::boxed;
 use skep_manifest::Stack;
 use skep_proto::model::stack::plan::{How, Loss, Prune};
 use skep_proto::model::stack::wanted::directives::Pull;
+use skep_proto::units::parse_lenient_duration;
 use skep_stack::{Accepted, Answer, CANCELLED, Request, ResolveImage, Revision, StackContext};
 
 use crate::client::{Client, is_forbidden};
@@ -326,11 +327,8 @@ pub async fn apply(
     files: Option<&Stack>,
     flags: &ApplyOptions,
 ) -> anyhow::Result<()> {
-    let timeout: jiff::SignedDuration = flags
-        .timeout
-        .parse()
+    let timeout = parse_lenient_duration(&flags.timeout)
         .with_context(|| format!("--timeout {}: write a duration like 90s or 5m", flags.timeout))?;
-    let timeout = Duration::try_from(timeout).context("--timeout must not be negative")?;
     let how = flags.how();
     let mut request = Request {
         how,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use jiff::Timestamp;
-use skep_proto::units::parse_typed_duration;
+use skep_proto::units::{parse_signed_duration, parse_typed_duration};
 
 use crate::client::{Client, encode, output, whole};
 use crate::commands::history::logs::StackLogsFlags;
@@ -106,8 +106,7 @@ pub fn api_time(flag: &str, text: &str, now: Timestamp) -> anyhow::Result<String
 /// `2h` and `2 hours ago` are the same. `-2h` is in the future, as for Docker's client.
 fn time_ago(text: &str) -> Option<jiff::SignedDuration> {
     let text = text.trim_end().strip_suffix("ago").unwrap_or(text).trim();
-    let in_words = || text.parse::<jiff::Span>().ok()?.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok();
-    text.parse().ok().or_else(in_words).or_else(|| parse_typed_duration(text)?.try_into().ok())
+    parse_signed_duration(text).or_else(|| parse_typed_duration(text)?.try_into().ok())
 }
 
 #[cfg(test)]

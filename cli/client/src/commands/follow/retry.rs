@@ -8,6 +8,7 @@ use clap::Args;
 use skep_proto::model::follow::{ApplyFlags, Cause, Deployment, Phase, Retry};
 use skep_proto::model::stack::rights::Right;
 use skep_proto::text::printable;
+use skep_proto::units::parse_lenient_duration;
 use skep_stack::follow::Following;
 use skep_stack::settings::SettingsChange;
 use tokio::time::Instant;
@@ -76,8 +77,8 @@ impl DeployFlags {
 
     pub fn once(&self) -> anyhow::Result<ApplyFlags> {
         if let Some(text) = &self.timeout {
-            let valid = text.parse::<jiff::SignedDuration>().ok().filter(|limit| !limit.is_negative());
-            valid.with_context(|| format!("--timeout {text}: write a duration like 90s or 5m"))?;
+            parse_lenient_duration(text)
+                .with_context(|| format!("--timeout {text}: write a duration like 90s or 5m"))?;
         }
         Ok(ApplyFlags {
             accept_loss: self.accept_loss.clone(),
