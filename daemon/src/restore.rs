@@ -40,7 +40,9 @@ impl StateRepository {
                 "copy the node's folder to this machine, and give its path"
             );
             let mut bucket = Bucket::parse(&target.url, &target.endpoint, &target.region)?;
-            bucket.set_keys(&target.keys.0).map_err(|why| anyhow::anyhow!("{why}: give them with --keys-file"))?;
+            bucket
+                .set_keys(target.keys.0.as_bytes())
+                .map_err(|why| anyhow::anyhow!("{why}: give them with --keys-file"))?;
             Storage::S3(Bucket { certificates: target.certificates.clone(), ..bucket })
         } else {
             Storage::Folder(target.url.clone().into())

@@ -121,11 +121,7 @@ pub struct Ignore {
 impl Ignore {
     /// The patterns in the text of a `.dockerignore`.
     pub fn lines(text: &str) -> Vec<String> {
-        let lines = text
-            .trim_start_matches('\u{feff}')
-            .split(['\n', '\r'])
-            .filter(|line| !line.starts_with('#'))
-            .map(str::trim);
+        let lines = text.split(['\n', '\r']).filter(|line| !line.starts_with('#')).map(str::trim);
         lines.filter(|line| !line.is_empty()).map(str::to_owned).collect()
     }
 

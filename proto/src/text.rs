@@ -1,9 +1,36 @@
-//! Texts of users and of their programs, made safe to store and to show.
+//! Texts of users and of their programs: decoded, and made safe to store and to show.
 
 use std::borrow::Cow;
 
 /// Bytes that are kept of a task's message, error or health output: more than people read.
 pub const MAX_STATUS_TEXT: usize = 4096;
+
+/// Why the content of a file is not text. The caller names the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    #[error("line {line} is not text in {encoding}: save the file as UTF-8")]
+    Malformed { line: usize, encoding: &'static str },
+    #[error(
+        "line {line} has a NUL character, as in UTF-32, or UTF-16 without a byte order mark: save the file as UTF-8"
+    )]
+    Nul { line: usize },
+}
+
+/// Decodes the content of a file. It is UTF-8, unless a byte order mark says UTF-16. The mark is removed.
+///
+/// # Errors
+/// For malformed bytes, and for NUL characters: other encodings would pass for UTF-8 that is full of them.
+pub fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let line_of = |wrong: char| text.chars().take_while(|c| *c != wrong).filter(|c| *c == '\n').count() + 1;
+    if is_malformed {
+        return Err(DecodeError::Malformed { line: line_of(char::REPLACEMENT_CHARACTER), encoding: encoding.name() });
+    }
+    if text.contains('\0') {
+        return Err(DecodeError::Nul { line: line_of('\0') });
+    }
+    Ok(text.into_owned())
+}
 
 /// The beginning of a task's message, error or health output.
 pub fn clip(text: &str) -> &str {
@@ -97,6 +124,27 @@ pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_byte_order_mark_names_the_encoding() {
+        let text = "a: é\r\nb: 𝄞 \u{fffd}\n";
+        let marked = format!("\u{feff}{text}");
+        let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [text.as_bytes(), marked.as_bytes(), little.as_slice(), big.as_slice()] {
+            assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn other_encodings_are_refused_with_their_line() {
+        let latin = decode(b"a\n# Caf\xe9\n").unwrap_err();
+        assert_eq!(latin.to_string(), "line 2 is not text in UTF-8: save the file as UTF-8");
+        assert_eq!(decode(b"\xff\xfea\0\n\0b"), Err(DecodeError::Malformed { line: 2, encoding: "UTF-16LE" }));
+        for wide in [&b"a\0b\0"[..], &b"\0a\0b"[..], &b"\xff\xfe\0\0a\0\0\0"[..]] {
+            assert_eq!(decode(wide), Err(DecodeError::Nul { line: 1 }), "{wide:?}");
+        }
+    }
 
     #[test]
     fn a_printable_text_has_one_line_and_no_control_characters() {

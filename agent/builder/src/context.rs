@@ -13,6 +13,7 @@ use skep_dockerfile::{Dockerfile, Kind, MAX_SIZE, paths_of};
 use skep_engine::images::{Platform, Reference, RemoteArchive, download_public};
 use skep_proto::git::GitAddress;
 use skep_proto::glob::Ignore;
+use skep_proto::text::decode;
 use tokio::io::AsyncWriteExt;
 
 use super::errors::invalid;
@@ -94,15 +95,23 @@ pub async fn definition(request: &BuildRequest, work: &Path) -> Result<Definitio
     let names = if wanted.is_empty() { vec!["Dockerfile", "dockerfile"] } else { vec![wanted.as_str()] };
     for name in &names {
         let Some(source) = files.read(name, MAX_SIZE).await? else { continue };
-        let mut exclude = files.read(&format!("{name}.dockerignore"), MAX_IGNORE).await?;
+        let mut ignore_name = format!("{name}.dockerignore");
+        let mut exclude = files.read(&ignore_name, MAX_IGNORE).await?;
         if let (None, Context::Client(files)) = (&exclude, context) {
-            exclude = files.read(".dockerignore", MAX_IGNORE).await?;
+            ignore_name = ".dockerignore".to_owned();
+            exclude = files.read(&ignore_name, MAX_IGNORE).await?;
         }
-        let exclude = exclude.map(|text| Ignore::lines(&String::from_utf8_lossy(&text))).unwrap_or_default();
+        let exclude = patterns(&ignore_name, &exclude.unwrap_or_default())?;
         return Ok(Definition { name: (*name).to_owned(), source, exclude, fetched });
     }
     let text = format!("failed to read dockerfile: open {}: no such file or directory", names[0]);
     Err(BuildError::new(BuildErrorKind::NotFound, text))
+}
+
+/// The patterns in the ignore file with this name.
+fn patterns(name: &str, content: &[u8]) -> Result<Vec<String>, BuildError> {
+    let text = decode(content).map_err(|why| invalid(format!("{name}: {why}")))?;
+    Ok(Ignore::lines(&text))
 }
 
 /// Unpacks the archive of a client's folder.
@@ -217,7 +226,8 @@ impl Build<'_> {
                 Context::Empty => Files::Folder(ContextFolder::plain(self.folder("empty")?)),
                 Context::Client(files) => {
                     let ignore = files.read(".dockerignore", MAX_IGNORE).await?;
-                    let exclude = ignore.map(|text| Ignore::lines(&String::from_utf8_lossy(&text))).unwrap_or_default();
+                    let exclude =
+                        patterns(&format!(".dockerignore of the context {name}"), &ignore.unwrap_or_default())?;
                     let title = format!("[context {name}] load from client");
                     Files::Folder(self.receive(files, &title, self.selection(Vec::new(), exclude)).await?)
                 }

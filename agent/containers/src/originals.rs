@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use skep_proto::digest::DigestReader;
 use skep_proto::glob::Ignore;
 use skep_proto::model::sent_files::{Content, Entry, GIT, IGNORE_FILE, Listing, SentFiles, join};
+use skep_proto::text::decode;
 
 use crate::NodeEngine;
 
@@ -62,8 +63,10 @@ impl Original {
         // A folder outside the project has its own patterns.
         let inside = self.path.strip_prefix("./").unwrap_or_default();
         let project = self.root.ancestors().nth(Path::new(inside).components().count()).unwrap_or(&self.root);
-        let patterns = Ignore::lines(&fs::read_to_string(project.join(IGNORE_FILE)).unwrap_or_default());
-        let ignore = Ignore::new(&patterns).map_err(io::Error::other)?;
+        let file = project.join(IGNORE_FILE);
+        let content = fs::read(&file).unwrap_or_default();
+        let text = decode(&content).map_err(|why| io::Error::other(format!("{}: {why}", file.display())))?;
+        let ignore = Ignore::new(&Ignore::lines(&text)).map_err(io::Error::other)?;
         let mut folders = vec![Vec::new()];
         while let Some(folder) = folders.pop() {
             for entry in fs::read_dir(self.place(&folder))? {

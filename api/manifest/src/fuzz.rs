@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use skep_proto::model::stack::wanted::Wanted;
+use skep_proto::text::decode;
 
 use crate::compose::interpolate::{Interpolation, Variables};
 use crate::kube::known::ClusterContext;
@@ -11,7 +12,7 @@ use crate::reader::{self, Input, NoDisk, Options};
 
 /// Reads a Compose file or Kubernetes manifests. Returns the stack, for the caller to plan it.
 pub fn file(bytes: &[u8]) -> Option<Wanted> {
-    let text = crate::text::decode(bytes.to_vec()).ok()?;
+    let text = decode(bytes).ok()?;
     let input = Input { name: "file.yml".to_owned(), text, directory: "/".into() };
     let options = Options { stack: Some("demo".to_owned()), environment: variables(), ..Options::default() };
     let stack = reader::read(&[input], &options, &NoDisk).map_err(|problems| problems.to_string());
@@ -28,7 +29,7 @@ pub fn objects(bytes: &[u8]) {
 
 /// Interpolates a value of a Compose file, and reads the same text as a `.env` file.
 pub fn interpolation(bytes: &[u8]) {
-    let Ok(text) = crate::compose::dotenv::decode(bytes.to_vec()) else { return };
+    let Ok(text) = decode(bytes) else { return };
     let (variables, mut problems) = (variables(), Problems::new());
     let file = problems.file(".env", &text);
     Interpolation::new(&variables).text(&text, SourceLocation::default(), &mut problems);

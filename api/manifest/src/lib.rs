@@ -20,7 +20,6 @@ pub mod problem;
 pub mod reader;
 pub mod sources;
 pub mod stack;
-pub mod text;
 mod wanted;
 pub mod yaml;
 mod yaml_text;

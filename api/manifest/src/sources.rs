@@ -93,6 +93,8 @@ pub fn variables(sources: &Sources) -> BTreeMap<String, String> {
     let named = sources.env_files.iter().flatten().filter_map(|path| sources.files.get(path));
     let mut variables = BTreeMap::new();
     for text in sources.dotenv().into_iter().chain(named) {
+        // A file that was stored before 0.7.0 may still begin with its byte order mark.
+        let text = text.trim_prefix('\u{feff}');
         dotenv::read(Default::default(), text, &sources.stored, &mut variables, &mut Problems::new());
     }
     variables

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use serde_json::{Map, Value};
+use skep_proto::text::decode;
 
 use self::keys::{Meaning, meaning};
 use super::{Settings, UsageError};
@@ -22,12 +23,14 @@ pub(super) struct DaemonJson {
 /// When the file cannot be read; [`UsageError`] with everything that is wrong in it, and with keys that `flags` set to
 /// another value.
 pub(super) fn read(path: &Path, flags: &Settings) -> anyhow::Result<DaemonJson> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
+    let reading = || format!("reading {}", path.display());
+    let content = std::fs::read(path).with_context(reading)?;
+    let text = decode(&content).with_context(reading)?;
     let named = |problems: Vec<String>| {
         let name = |problem| format!("{}: {problem}", path.display());
         UsageError(problems.into_iter().map(name).collect())
     };
-    Ok(translate(text.trim_start_matches('\u{feff}'), flags).map_err(named)?)
+    Ok(translate(&text, flags).map_err(named)?)
 }
 
 fn translate(text: &str, flags: &Settings) -> Result<DaemonJson, Vec<String>> {

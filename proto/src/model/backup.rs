@@ -7,7 +7,7 @@ use super::protection::{Capture, Hooks};
 use super::repository::{Backup, Bucket, Catalog, Confidential, DamagedBackup, RepositoryKey, Retention};
 use super::transfer::{MoveFailure, MoveProgress, TransferPeer};
 use super::{Labels, NodeId, Timestamp};
-use crate::text::clip;
+use crate::text::{DecodeError, clip, decode};
 
 /// The repository of the managers' state, below a target.
 pub const STATE_REPOSITORY: &str = "cluster";
@@ -357,6 +357,8 @@ pub enum BucketError {
     Region { region: String },
     #[error("the keys need exactly one line {name}=VALUE")]
     Key { name: &'static str },
+    #[error("the keys cannot be read: {0}")]
+    Encoding(DecodeError),
 }
 
 impl Bucket {
@@ -397,10 +399,10 @@ impl Bucket {
     ///
     /// # Errors
     /// If a key is missing, or occurs twice. The text contains no key.
-    pub fn set_keys(&mut self, text: &str) -> Result<(), BucketError> {
+    pub fn set_keys(&mut self, content: &[u8]) -> Result<(), BucketError> {
+        let text = decode(content).map_err(BucketError::Encoding)?;
         let value = |wanted: &'static str| {
-            let lines = text.trim_start_matches('\u{feff}').lines();
-            let pairs = lines.filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
+            let pairs = text.lines().filter_map(|line| line.trim().trim_start_matches("export ").split_once('='));
             let values = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case(wanted));
             match Vec::from_iter(values.map(|(_, value)| value.trim().trim_matches(['"', '\''])))[..] {
                 [one] if !one.is_empty() && one.chars().all(|c| c.is_ascii_graphic()) => Ok(one.to_owned()),
@@ -437,7 +439,7 @@ mod tests {
     fn keys_are_read_from_files_for_the_shell_and_for_the_aws_client() {
         let read = |text: &str| {
             let mut bucket = Bucket::default();
-            bucket.set_keys(text).map(|()| (bucket.access_key, bucket.secret_key.0))
+            bucket.set_keys(text.as_bytes()).map(|()| (bucket.access_key, bucket.secret_key.0))
         };
         for text in [
             "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=a/b=",

@@ -17,7 +17,7 @@ pub fn check(input: &[u8]) {
     let value = |key: &str| labels.get(key).map_or("", String::as_str);
     if let Ok(mut bucket) = Bucket::parse(value("url"), value("endpoint"), value("region")) {
         assert!(bucket.prefix.split('/').all(|part| part != ".."));
-        drop(bucket.set_keys(&text));
+        drop(bucket.set_keys(text.as_bytes()));
     }
     drop((targets::split_node_url(value("url")), value("password").parse::<RecoveryPassword>()));
 }

@@ -20,6 +20,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Parser;
+use skep_proto::text::decode;
 
 use self::script::Script;
 
@@ -81,7 +82,7 @@ fn run_all(files: &[PathBuf], record: bool) -> Vec<String> {
 }
 
 fn run(path: &Path, record: bool) -> anyhow::Result<()> {
-    let expected = Script::parse(&std::fs::read_to_string(path)?)?;
+    let expected = Script::parse(&decode(&std::fs::read(path)?)?)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build()?;
     let actual = runtime.block_on(shell::play(&expected))?;
     match expected.difference(&actual) {

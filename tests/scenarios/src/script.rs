@@ -22,7 +22,7 @@ pub struct Step {
 impl Script {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let mut steps: Vec<Step> = Vec::new();
-        let lines = Vec::from_iter(text.trim_start_matches('\u{feff}').lines());
+        let lines: Vec<&str> = text.lines().collect();
         for (&line, number) in lines.iter().zip(1..) {
             let next = lines[number..].iter().find(|next| !next.is_empty());
             let is_within_step = line.is_empty() && next.is_some_and(|next| next.starts_with(INDENT));

@@ -7,8 +7,6 @@
 use super::interpolate::{Interpolation, Variables};
 use super::variables::value_of;
 use crate::problem::{FileId, Problems, SourceLocation};
-use crate::text;
-use crate::text::DecodeError;
 
 /// Maximum size of a file, in bytes.
 pub const MAX_BYTES: usize = 1 << 20;
@@ -16,7 +14,7 @@ pub const MAX_BYTES: usize = 1 << 20;
 /// Reads variables into `into`; later lines win. References use `outer` first, then the variables read before. A name
 /// without a value is read only if `outer` has it.
 pub fn read(file: FileId, text: &str, outer: &Variables, into: &mut Variables, problems: &mut Problems) {
-    let mut rest = text.trim_prefix('\u{feff}');
+    let mut rest = text;
     let mut line = 1;
     while !rest.is_empty() {
         let before = rest.len();
@@ -31,7 +29,8 @@ pub fn read(file: FileId, text: &str, outer: &Variables, into: &mut Variables, p
 
 /// The lines of a file that set these variables.
 pub fn only(text: &str, is_wanted: impl Fn(&str) -> bool) -> String {
-    let (mut rest, mut kept) = (text.trim_prefix('\u{feff}').trim_start(), String::new());
+    let mut rest = text.trim_start();
+    let mut kept = String::new();
     while !rest.is_empty() {
         let mut found = Variables::new();
         let length = one(rest, SourceLocation::default(), &Variables::new(), &mut found, &mut Problems::new());
@@ -159,22 +158,9 @@ fn is_escaped_quote(text: &str) -> bool {
     rest.is_some_and(|rest| !rest.is_empty() && !rest.starts_with('#'))
 }
 
-/// Decodes a file. Only values must be valid UTF-8, comments need not.
-///
-/// # Errors
-/// The line of an invalid value, and how to fix it.
-pub fn decode(mut bytes: Vec<u8>) -> Result<String, DecodeError> {
-    // Lines of old Macintosh editors end with a carriage return alone.
-    if !bytes.contains(&b'\n') && !bytes.contains(&0) {
-        bytes.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
-    }
-    text::decode(bytes.clone()).or_else(|_| {
-        let is_garbled = |line: &[u8]| !line.trim_ascii_start().starts_with(b"#") && std::str::from_utf8(line).is_err();
-        match bytes.split(|byte| *byte == b'\n').position(is_garbled) {
-            Some(line) => Err(DecodeError::NotUtf8 { line: line + 1 }),
-            None => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        }
-    })
+/// Lines of old Macintosh editors end with a carriage return alone.
+pub fn with_line_feeds(text: String) -> String {
+    if text.contains('\n') { text } else { text.replace('\r', "\n") }
 }
 
 #[cfg(test)]
@@ -229,12 +215,6 @@ mod tests {
     }
 
     #[test]
-    fn values_must_be_utf8_and_comments_need_not() {
-        assert!(decode(b"# Caf\xe9\nA=1\n".to_vec()).is_ok());
-        assert!(decode(b"# Caf\xe9\nA=Caf\xe9\n".to_vec()).unwrap_err().to_string().contains("save the file as UTF-8"));
-    }
-
-    #[test]
     fn invalid_lines_are_reported_with_their_number() {
         let error = parse("A=1\nB='\nx\n").unwrap_err();
         assert!(error.starts_with(".env:2:1: the quotation mark of B is not closed"), "{error}");
@@ -244,7 +224,7 @@ mod tests {
 
     #[test]
     fn lines_may_end_with_a_carriage_return_alone() {
-        assert_eq!(parse(&decode(b"A=1\rB=2\r".to_vec()).unwrap()), Ok(variables(&[("A", "1"), ("B", "2")])));
+        assert_eq!(parse(&with_line_feeds("A=1\rB=2\r".to_owned())), Ok(variables(&[("A", "1"), ("B", "2")])));
     }
 
     #[test]

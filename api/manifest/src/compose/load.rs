@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use skep_proto::model::stack::wanted::sources::Environment;
-use skep_proto::text::listed;
+use skep_proto::text::{decode, listed};
 
 use super::interpolate::{Interpolation, Variables};
 use super::merge::{merge, merge_services, without_resets};
@@ -17,7 +17,6 @@ use crate::decode::{entries, items, text as one_text, texts, unknown_key};
 use crate::problem::{Problems, SourceLocation};
 use crate::reader::{Disk, Document, MOST_FILES, Options};
 use crate::sources::Need;
-use crate::text;
 use crate::yaml::{self, Entry, Node, Value};
 
 /// Maximum number of values that are included and extended.
@@ -351,7 +350,7 @@ impl<'a> Loader<'a> {
             return known;
         }
         let content =
-            self.disk.read(path, yaml::MOST_BYTES).and_then(|bytes| text::decode(bytes).map_err(std::io::Error::other));
+            self.disk.read(path, yaml::MOST_BYTES).and_then(|bytes| decode(&bytes).map_err(std::io::Error::other));
         let node = match content {
             Ok(content) => {
                 let file = self.problems.file(&path.display().to_string(), &content);

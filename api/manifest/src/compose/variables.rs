@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use skep_proto::model::stack::wanted::variables::{Part, VariableUse};
+use skep_proto::text::decode;
 
 use super::dotenv;
 use super::interpolate::Variables;
@@ -79,7 +80,7 @@ impl EnvFile<'_> {
             return Ok(());
         }
         let VariableFile { content, is_secret } = content()?;
-        let text = dotenv::decode(content).map_err(io::Error::other)?;
+        let text = dotenv::with_line_feeds(decode(&content).map_err(io::Error::other)?);
         if !problems.spend(text.len(), self.named_at) {
             return Ok(());
         }

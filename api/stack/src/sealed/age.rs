@@ -12,6 +12,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bech32::{Bech32, Hrp};
 use ring::hkdf;
+use skep_proto::text::{DecodeError, decode};
 
 const VERSION: &str = "age-encryption.org/v1";
 const BEGIN: &str = "-----BEGIN AGE ENCRYPTED FILE-----";
@@ -29,6 +30,8 @@ pub enum AgeError {
     Damaged,
     #[error("it is encrypted for another key")]
     NotRecipient,
+    #[error(transparent)]
+    Encoding(#[from] DecodeError),
 }
 
 /// A binary file with a header of bounded size, not yet authenticated.
@@ -46,18 +49,26 @@ struct NoteReader<'a> {
     word: Cell<Option<String>>,
 }
 
-/// Whether the content is a file of age, whole or damaged.
+/// Whether the content is a file of age, whole or damaged. One in a wrong encoding counts, so that it is refused, and no
+/// container gets it in place of the secret.
 pub fn is_age(content: &[u8]) -> bool {
-    content.starts_with(VERSION.as_bytes())
-        || text(content).is_some_and(|text| text.starts_with(BEGIN) || text.starts_with(VERSION))
+    let has_marker = |text: String| text.starts_with(BEGIN) || text.starts_with(VERSION);
+    if content.starts_with(VERSION.as_bytes()) {
+        return true;
+    }
+    if let Ok(text) = text(content) {
+        return has_marker(text);
+    }
+    let ascii: Vec<u8> = content.iter().copied().filter(|byte| byte.is_ascii() && *byte != 0).collect();
+    text(&ascii).is_ok_and(has_marker)
 }
 
-/// The text without what editors and shells add: UTF-16, a byte order mark, indentation, and lines of comments.
-fn text(content: &[u8]) -> Option<String> {
-    let text = skep_manifest::compose::dotenv::decode(content.to_vec()).ok()?;
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+/// The text without what editors and shells add: indentation, and lines of comments.
+fn text(content: &[u8]) -> Result<String, DecodeError> {
+    let text = decode(content)?;
+    let lines = text.split(['\n', '\r']).map(str::trim);
     // Base64 may begin with `//`, but has no space.
-    Some(lines.filter(|line| !line.starts_with(['#', ';']) && !line.starts_with("// ")).collect())
+    Ok(lines.filter(|line| !line.starts_with(['#', ';']) && !line.starts_with("// ")).collect())
 }
 
 /// An armored file with a note, whose tag and word are printable ASCII.
@@ -73,9 +84,10 @@ pub fn encrypt(plain: &[u8], public: &Key, (tag, word): (&str, &str)) -> io::Res
 
 impl Encrypted {
     /// # Errors
-    /// [`AgeError::Damaged`].
+    /// [`AgeError::Damaged`] and [`AgeError::Encoding`].
     pub fn parse(content: &[u8]) -> Result<Self, AgeError> {
-        let file = if content.starts_with(VERSION.as_bytes()) { Some(content.to_vec()) } else { unarmored(content) };
+        let is_binary = content.starts_with(VERSION.as_bytes());
+        let file = if is_binary { Some(content.to_vec()) } else { unarmored(&text(content)?) };
         file.filter(|file| has_small_header(file)).map(Self).ok_or(AgeError::Damaged)
     }
 
@@ -122,15 +134,14 @@ fn has_small_header(file: &[u8]) -> bool {
 }
 
 /// Any white space between the markers is skipped, since editors and YAML change line ends and indentation.
-fn unarmored(content: &[u8]) -> Option<Vec<u8>> {
-    let whole = text(content)?;
+fn unarmored(whole: &str) -> Option<Vec<u8>> {
     let text = whole.strip_circumfix(BEGIN, END)?;
     BASE64_STANDARD.decode(text.split_ascii_whitespace().collect::<String>()).ok()
 }
 
 /// A file of age in the middle of other text.
 pub fn embedded(content: &[u8]) -> Option<Encrypted> {
-    let text = text(content)?;
+    let text = text(content).ok()?;
     let (armor, _) = text.split_once(BEGIN)?.1.split_once(END)?;
     Encrypted::parse(format!("{BEGIN}{armor}{END}").as_bytes()).ok()
 }

@@ -117,7 +117,7 @@ pub(crate) fn open(request: &mut Request, state: &dyn ClusterState) -> Opened {
             (_, _, FileKind::Config) => {
                 "it is a config, whose content viewers can read: declare it as a secret".to_owned()
             }
-            (Err(AgeError::Damaged), _, FileKind::Secret) => AgeError::Damaged.to_string(),
+            (Err(why @ (AgeError::Damaged | AgeError::Encoding(_))), _, FileKind::Secret) => why.to_string(),
             (Err(AgeError::NotRecipient), meant, FileKind::Secret) => match (&key, meant) {
                 (Some(Err(unreadable)), _) => unreadable.to_string(),
                 (_, Some(other)) if other != *stack => format!("it is for the stack {other}"),

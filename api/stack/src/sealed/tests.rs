@@ -43,6 +43,18 @@ fn neither_utf16_nor_comments_hide_a_file() {
     }
 }
 
+#[test]
+fn a_file_in_another_encoding_is_refused_and_not_taken_for_the_secret() {
+    let file = include_str!("testdata/by-age.txt");
+    let unmarked: Vec<u8> = file.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let latin = [b"# Caf\xe9\n".as_slice(), file.as_bytes()].concat();
+    for saved in [unmarked, latin] {
+        assert!(is_encrypted(&saved));
+        assert!(Encrypted::parse(&saved).is_err_and(|why| why.to_string().ends_with("save the file as UTF-8")));
+    }
+    assert!(!is_encrypted(b"\xff\0\x01 a binary key"));
+}
+
 /// A commit with one file beside its Compose file.
 struct Commit(Vault, &'static str, String);
 

@@ -71,6 +71,7 @@ impl Vault {
             {
                 Ok(VariableFile::default())
             }
+            Err(AgeError::Encoding(why)) => Err(io::Error::other(why)),
             Err(why) => Err(io::Error::other(format!("{why}: write it again with `skep secret encrypt`"))),
         }
     }

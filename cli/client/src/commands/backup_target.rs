@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use http::Method;
 use skep_proto::model::backup::{NewTarget, TargetPassword, TargetSummary};
 use skep_proto::model::repository::Confidential;
+use skep_proto::text::decode;
 
 use super::each;
 use crate::client::{Client, encode, parse};
@@ -156,6 +157,8 @@ pub async fn run(command: TargetCommand, client: &Client) -> anyhow::Result<()> 
 
 /// Empty without a file.
 fn read(file: Option<&Path>) -> anyhow::Result<String> {
-    let read = |file: &Path| std::fs::read_to_string(file).with_context(|| format!("reading {}", file.display()));
-    Ok(file.map(read).transpose()?.unwrap_or_default())
+    let Some(file) = file else { return Ok(String::new()) };
+    let reading = || format!("reading {}", file.display());
+    let content = std::fs::read(file).with_context(reading)?;
+    decode(&content).with_context(reading)
 }

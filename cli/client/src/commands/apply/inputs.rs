@@ -12,7 +12,7 @@ use skep_manifest::compose::variables::EnvFile;
 use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
 use skep_proto::model::stack::wanted::sources::{Environment, Sources};
-use skep_proto::text::matches;
+use skep_proto::text::{decode, matches};
 use skep_stack::sealed::{Vault, is_encrypted};
 use skep_stack::settings::Values;
 
@@ -344,7 +344,7 @@ fn read(path: &Path, here: &Path) -> anyhow::Result<Input> {
         let whole = path.canonicalize().ok().filter(|whole| whole.is_file());
         (name, whole.and_then(|w| w.parent().map(Path::to_owned)).unwrap_or_else(|| here.to_owned()), bytes)
     };
-    let text = text(bytes).map_err(|problem| anyhow::anyhow!("{name}: {problem}"))?;
+    let text = text(&bytes).map_err(|problem| anyhow::anyhow!("{name}: {problem}"))?;
     Ok(Input { name, text, directory })
 }
 
@@ -373,11 +373,11 @@ fn read_limited(source: impl Read) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn text(bytes: Vec<u8>) -> Result<String, String> {
+fn text(bytes: &[u8]) -> Result<String, String> {
     if bytes.len() > yaml::MOST_BYTES {
         return Err(format!("the file has more than {} bytes: split it", yaml::MOST_BYTES));
     }
-    skep_manifest::text::decode(bytes).map_err(|error| error.to_string())
+    decode(bytes).map_err(|error| error.to_string())
 }
 
 /// The Compose file of a directory and its override file (Compose Specification, "Compose file").

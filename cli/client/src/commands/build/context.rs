@@ -12,6 +12,7 @@ use hyper::body::Frame;
 use skep_archive::{Node, pack_context, produce};
 use skep_proto::git::GitAddress;
 use skep_proto::glob::Ignore;
+use skep_proto::text::decode;
 
 use crate::client::{Body, whole};
 
@@ -88,7 +89,10 @@ pub fn prepare(path: &str, file: Option<&str>, inline: Option<&str>) -> anyhow::
 pub fn ignored(folder: &Path, dockerfile: &str) -> anyhow::Result<Ignore> {
     for name in [format!("{dockerfile}.dockerignore"), ".dockerignore".to_owned()] {
         match fs::read(folder.join(&name)) {
-            Ok(text) => return Ignore::new(&Ignore::lines(&String::from_utf8_lossy(&text))).context(name),
+            Ok(content) => {
+                let text = decode(&content).context(name.clone())?;
+                return Ignore::new(&Ignore::lines(&text)).context(name);
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).context(name),
         }

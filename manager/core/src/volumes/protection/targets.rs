@@ -108,7 +108,9 @@ pub fn describe(
                     "the keys may have at most 16 KiB, the certificates 32 KiB, and the endpoint 1 KiB",
                 ));
             }
-            bucket.set_keys(keys).map_err(|why| invalid(&format!("{why}: give them with --keys-file or --secret")))?;
+            bucket
+                .set_keys(keys.as_bytes())
+                .map_err(|why| invalid(&format!("{why}: give them with --keys-file or --secret")))?;
             Place::Bucket(Bucket { certificates: new.certificates.clone(), ..bucket })
         }
     };

@@ -16,6 +16,7 @@ use skep_proto::model::sent_files::{
     Content, Entry, GIT, IGNORE_FILE, Listing, MAX_BYTES, MAX_ENTRIES, MAX_LISTING_BYTES, Tracking, is_within, join,
 };
 use skep_proto::quantity::{bytes, count, number};
+use skep_proto::text::decode;
 
 use super::cache::{Cache, Stamp};
 
@@ -81,12 +82,12 @@ impl Source {
     pub(super) fn ignore(&self) -> anyhow::Result<(Ignore, &[u8], PathBuf)> {
         let inside = self.root.strip_prefix(&self.project).ok();
         let file = if inside.is_some() { &self.project } else { &self.root }.join(IGNORE_FILE);
-        let text = match fs::read(&file) {
+        let content = match fs::read(&file) {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Vec::new(),
-            text => text.with_context(|| format!("reading {}", file.display()))?,
+            content => content.with_context(|| format!("reading {}", file.display()))?,
         };
-        let ignore =
-            Ignore::new(&Ignore::lines(&String::from_utf8_lossy(&text))).context(file.display().to_string())?;
+        let text = decode(&content).context(file.display().to_string())?;
+        let ignore = Ignore::new(&Ignore::lines(&text)).context(file.display().to_string())?;
         Ok((ignore, inside.map_or(&b""[..], |inside| inside.as_os_str().as_bytes()), file))
     }
 

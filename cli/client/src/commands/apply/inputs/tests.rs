@@ -88,7 +88,7 @@ fn other_encodings_are_read_or_named_in_the_error() {
     let tabs = outcome_of(b"services:\n\tweb:\n\t\timage: nginx\n");
     assert!(tabs.contains("a.yml:2:") && tabs.contains("spaces"), "{tabs}");
     let zeros = outcome_of(&[0; 100]);
-    assert!(zeros.contains("problem"), "{zeros}");
+    assert!(zeros.contains("a.yml: line 1 has a NUL character"), "{zeros}");
     assert!(outcome_of(b"").contains("there is nothing in the file"));
 }
 
