@@ -2,6 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
@@ -43,14 +44,7 @@ pub fn block(label: &str, text: &str) -> Option<Vec<u8>> {
 
 /// Encodes one PEM block, in lines of 64 characters.
 pub fn encode(label: &str, der: &[u8]) -> String {
-    let body = STANDARD.encode(der);
-    let mut out = format!("-----BEGIN {label}-----\n");
-    for line in body.as_bytes().chunks(64) {
-        out.push_str(std::str::from_utf8(line).expect("base64 is ASCII"));
-        out.push('\n');
-    }
-    out.push_str(&format!("-----END {label}-----\n"));
-    out
+    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 #[cfg(test)]
@@ -61,6 +55,12 @@ mod tests {
     fn encoded_certificates_are_parsed_in_the_same_order() {
         let two = [CertificateDer::from(vec![7; 100]), CertificateDer::from(vec![8; 3])];
         assert_eq!(certificates(&encode_certificates(&two)).unwrap(), two);
+    }
+
+    #[test]
+    fn lines_have_64_characters_and_end_with_a_line_feed() {
+        let expected = format!("-----BEGIN KEY-----\n{}\nAA==\n-----END KEY-----\n", "A".repeat(64));
+        assert_eq!(encode("KEY", &[0; 49]), expected);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rmp::encode::{ValueWriteError, write_array_len, write_ext_meta, write_map_len, write_str, write_u32};
 
 use super::address::Address;
 use super::attributes::Subject;
@@ -77,39 +78,46 @@ impl Formatter {
         Self { tag: tag.to_owned(), request_ack: settings.request_ack, sub_second: settings.sub_second, record }
     }
 
-    /// The entries in "forward mode": `[tag, [[time, record], …], {"size": n, "chunk": id}]`.
     pub fn format(&self, entries: &[Entry<'_>], id: [u8; 16]) -> Batch {
-        let mut out = Vec::new();
-        put_header(&mut out, &ARRAY, 3);
-        put_text(&mut out, &self.tag);
-        put_header(&mut out, &ARRAY, entries.len());
-        for entry in entries {
-            put_header(&mut out, &ARRAY, 2);
-            self.put_time(&mut out, entry.at_nanos);
-            self.put_record(&mut out, entry);
-        }
         let id = self.request_ack.then(|| STANDARD.encode(id));
-        put_header(&mut out, &MAP, 1 + usize::from(id.is_some()));
-        put_text(&mut out, "size");
-        put_number(&mut out, entries.len());
-        if let Some(id) = &id {
-            put_text(&mut out, "chunk");
-            put_text(&mut out, id);
-        }
+        let mut out = Vec::new();
+        self.put_batch(&mut out, entries, id.as_deref()).expect("writing to memory does not fail");
         Batch { packets: vec![out], acknowledgement: id }
     }
 
-    /// `EventTime` is extension type 0: seconds and nanoseconds of 32 bits each.
-    fn put_time(&self, out: &mut Vec<u8>, at_nanos: u64) {
-        let seconds = u32::try_from(at_nanos / 1_000_000_000).unwrap_or(u32::MAX);
-        out.extend_from_slice(if self.sub_second { &[0xd7, 0x00] } else { &[0xce] });
-        out.extend_from_slice(&seconds.to_be_bytes());
-        if self.sub_second {
-            out.extend_from_slice(&((at_nanos % 1_000_000_000) as u32).to_be_bytes());
+    /// The entries in "forward mode", as MessagePack: `[tag, [[time, record], …], {"size": n, "chunk": id}]`.
+    fn put_batch(&self, out: &mut Vec<u8>, entries: &[Entry<'_>], id: Option<&str>) -> Result<(), ValueWriteError> {
+        write_array_len(out, 3)?;
+        write_str(out, &self.tag)?;
+        write_array_len(out, length(entries.len()))?;
+        for entry in entries {
+            write_array_len(out, 2)?;
+            self.put_time(out, entry.at_nanos)?;
+            self.put_record(out, entry)?;
         }
+        write_map_len(out, 1 + u32::from(id.is_some()))?;
+        write_str(out, "size")?;
+        write_u32(out, length(entries.len()))?;
+        if let Some(id) = id {
+            write_str(out, "chunk")?;
+            write_str(out, id)?;
+        }
+        Ok(())
     }
 
-    fn put_record(&self, out: &mut Vec<u8>, entry: &Entry<'_>) {
+    /// `EventTime` is extension type 0: seconds and nanoseconds of 32 bits each.
+    fn put_time(&self, out: &mut Vec<u8>, at_nanos: u64) -> Result<(), ValueWriteError> {
+        let seconds = u32::try_from(at_nanos / 1_000_000_000).unwrap_or(u32::MAX);
+        if !self.sub_second {
+            return write_u32(out, seconds);
+        }
+        write_ext_meta(out, 8, 0)?;
+        out.extend_from_slice(&seconds.to_be_bytes());
+        out.extend_from_slice(&((at_nanos % 1_000_000_000) as u32).to_be_bytes());
+        Ok(())
+    }
+
+    fn put_record(&self, out: &mut Vec<u8>, entry: &Entry<'_>) -> Result<(), ValueWriteError> {
         let source = if entry.is_error { "stderr" } else { "stdout" };
         let mut own = vec![("source", source.to_owned()), ("log", entry.text.to_owned())];
         if let Some(part) = &entry.part {
@@ -121,55 +129,21 @@ impl Formatter {
         // A label of the same name would make the key appear twice.
         let shared = self.record.iter().filter(|(name, _)| own.iter().all(|(other, _)| name != other));
         let shared: Vec<_> = shared.collect();
-        put_header(out, &MAP, shared.len() + own.len());
+        write_map_len(out, length(shared.len() + own.len()))?;
         for (name, value) in shared {
-            put_text(out, name);
-            put_text(out, value);
+            write_str(out, name)?;
+            write_str(out, value)?;
         }
         for (name, value) in &own {
-            put_text(out, name);
-            put_text(out, value);
+            write_str(out, name)?;
+            write_str(out, value)?;
         }
+        Ok(())
     }
 }
 
-/// First bytes of a MessagePack type: with the length inside, and followed by lengths of 8, 16 and 32 bits.
-struct Header {
-    fixed: u8,
-    /// Limit on a length inside the first byte.
-    max_fixed: usize,
-    bits8: Option<u8>,
-    bits16: u8,
-    bits32: u8,
-}
-
-const ARRAY: Header = Header { fixed: 0x90, max_fixed: 15, bits8: None, bits16: 0xdc, bits32: 0xdd };
-const MAP: Header = Header { fixed: 0x80, max_fixed: 15, bits8: None, bits16: 0xde, bits32: 0xdf };
-const TEXT: Header = Header { fixed: 0xa0, max_fixed: 31, bits8: Some(0xd9), bits16: 0xda, bits32: 0xdb };
-
-fn put_header(out: &mut Vec<u8>, kind: &Header, len: usize) {
-    match (u8::try_from(len), u16::try_from(len)) {
-        (Ok(short), _) if len <= kind.max_fixed => out.push(kind.fixed | short),
-        (Ok(short), _) if kind.bits8.is_some() => out.extend(kind.bits8.into_iter().chain([short])),
-        (_, Ok(short)) => {
-            out.push(kind.bits16);
-            out.extend_from_slice(&short.to_be_bytes());
-        }
-        _ => {
-            out.push(kind.bits32);
-            out.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes());
-        }
-    }
-}
-
-fn put_text(out: &mut Vec<u8>, text: &str) {
-    put_header(out, &TEXT, text.len());
-    out.extend_from_slice(text.as_bytes());
-}
-
-fn put_number(out: &mut Vec<u8>, number: usize) {
-    out.push(0xce);
-    out.extend_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
+fn length(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! lists them (`rollout history`) and writes one back (`rollout undo`).
 
 use serde_json::{Value, json};
+use skep_proto::digest::fnv1a;
 pub use skep_proto::labels::TEMPLATE_LABEL;
 use skep_proto::model::{Document, Task};
 
@@ -29,11 +30,7 @@ pub fn kind_of(workload: &Kind) -> Option<&'static Kind> {
 
 /// Hashes a template into the alphabet that Kubernetes uses, which has no vowels and so cannot spell words.
 pub fn hash(template: &Value) -> String {
-    // FNV-1a: the hash must be the same in all releases.
-    let bytes = without_empty(template).to_string().into_bytes();
-    let mut hash = bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
+    let mut hash = fnv1a(without_empty(template).to_string().as_bytes());
     let letters = b"bcdfghjklmnpqrstvwxz2456789";
     let digit = |_| {
         let letter = letters[(hash % letters.len() as u64) as usize];

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::digest::fnv1a;
 use skep_proto::model::container::{ConfigReference, ContainerSpec, FileTarget, SecretReference};
 use skep_proto::model::{ConfigId, FileKind, SecretId};
 
@@ -113,10 +114,7 @@ pub fn file_name(whole: &str) -> String {
     if whole.len() <= MAX_FILE_NAME_LENGTH && whole.ends_with(is_edge) {
         return whole.to_owned();
     }
-    // FNV-1a, because the hash must be the same in all releases.
-    let hash = whole
-        .bytes()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+    let hash = fnv1a(whole.as_bytes());
     let kept: String = whole.chars().take(MAX_FILE_NAME_LENGTH - 9).collect();
     format!("{}-{:08x}", kept.trim_end_matches(|c| !is_edge(c)), hash >> 32)
 }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::release::State;
 use super::wanted::directives::LifeCycle;
 use super::wanted::{Wanted, origin_key, version_of};
+use crate::digest::fnv1a;
 use crate::model::{FileKind, ServiceSpec};
 use crate::reference::full_image;
 
@@ -174,6 +175,6 @@ pub fn config_prefix(stack: &str) -> String {
     if stack.len() <= 32 {
         return format!("{stack}.revision.");
     }
-    let sum = stack.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
+    let sum = fnv1a(stack.as_bytes());
     format!("{}-{:08x}.revision.", &stack[..stack.floor_char_boundary(23)], sum >> 32)
 }
