@@ -49,8 +49,8 @@ struct NoteReader<'a> {
     word: Cell<Option<String>>,
 }
 
-/// Whether the content is a file of age, whole or damaged. One in a wrong encoding counts, so that it is refused, and no
-/// container gets it in place of the secret.
+/// Whether the content is a file of age, whole or damaged. One in a wrong encoding counts, so that it is refused, and
+/// no container gets it in place of the secret.
 pub fn is_age(content: &[u8]) -> bool {
     let has_marker = |text: String| text.starts_with(BEGIN) || text.starts_with(VERSION);
     if content.starts_with(VERSION.as_bytes()) {
