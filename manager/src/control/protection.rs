@@ -219,7 +219,9 @@ fn describe(state: &State, new: &NewTarget) -> Result<BackupTarget, ControlError
     let keys = match (&*new.secret, &*new.keys.0) {
         ("", keys) => keys.to_owned(),
         (name, "") => {
-            String::from_utf8_lossy(&lookup::find(state.secrets(), "secret", name, |_| true)?.spec.data.0).into()
+            let secret = lookup::find(state.secrets(), "secret", name, |_| true)?;
+            skep_proto::text::decode(&secret.spec.data.0)
+                .map_err(|why| ControlError::InvalidArgument(format!("the secret {name}: {why}")))?
         }
         _ => return Err(ControlError::InvalidArgument("give the keys or a secret, not both".into())),
     };
