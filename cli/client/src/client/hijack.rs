@@ -20,7 +20,7 @@ pub struct Hijacked {
 }
 
 impl Hijacked {
-    /// The output and the input of a process. `tty`: Docker and earlier releases send its output without frames.
+    /// The output and the input of a process. `tty`: Docker sends its output without frames.
     pub fn split(self, tty: bool) -> (Pieces, impl AsyncWrite + Unpin) {
         let (reader, writer) = tokio::io::split(self.connection);
         let framing = if self.is_marked { Framing::Marked } else { Framing::of_terminal(tty) };

@@ -8,6 +8,7 @@ mod hijack;
 mod managers;
 pub mod output;
 pub mod ssh;
+pub mod version;
 
 use std::io;
 use std::path::PathBuf;
@@ -119,6 +120,7 @@ impl Client {
             .method(method)
             .uri(format!("{version}{path}"))
             .header(header::HOST, "skep")
+            .header("Skep-Version", env!("CARGO_PKG_VERSION"))
             .header(header::CONTENT_TYPE, "application/json");
         // The daemon names the user in the events of the cluster.
         if let Ok(user) = HeaderValue::from_str(&user()) {
@@ -195,11 +197,18 @@ async fn checked(response: Response<Incoming>) -> anyhow::Result<Response<Incomi
     if status.is_success() || fine.contains(&status) {
         return Ok(response);
     }
+    let advice = version::advice(response.headers());
     let bytes = collect(response).await?;
     let message = serde_json::from_slice::<Value>(&bytes)
         .ok()
         .and_then(|v| v.get("message").and_then(Value::as_str).map(str::to_owned))
         .unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
+    // The daemon lacks the route, or a field of the request.
+    if let Some(advice) = advice
+        && (message == "page not found" || message.contains("unknown field `"))
+    {
+        bail!(advice);
+    }
     // The daemon repeats Swarm's prefix for Docker's clients, which match it.
     let plain = message.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
     let message = plain.map_or(message.as_str(), |(_, text)| text).to_owned();

@@ -317,7 +317,7 @@ async fn rotate_root(client: &Client, expiry: Option<Duration>, detach: bool, qu
 }
 
 /// Reads the unlock key from standard input.
-fn read_key() -> anyhow::Result<String> {
+pub(super) fn read_key() -> anyhow::Result<String> {
     if std::io::stdin().is_terminal() {
         eprint!("Enter unlock key: ");
     }

@@ -1,7 +1,7 @@
 //! Installs and upgrades skep on servers by SSH: `skep cluster create`, `skep node add` and `skep cluster upgrade`.
 //!
-//! Each command looks at all servers, shows a plan, and then changes them. It keeps no record: what is left to do follows
-//! from what the servers have, so a second run continues an interrupted one.
+//! Each command looks at all servers, shows a plan, and then changes them. What is left to do follows from what the
+//! servers have, so a second run continues an interrupted one.
 
 mod addresses;
 mod data_path;
@@ -82,13 +82,29 @@ async fn inspect(
     Ok(servers)
 }
 
+/// Fails with the obstacles of all servers.
+fn refuse(servers: &[Server], obstacle: impl Fn(&Server) -> Option<&'static str>) -> anyhow::Result<()> {
+    let line = |server: &Server| Some(format!("\n  {}: {}", server.destination, obstacle(server)?));
+    let problems: String = servers.iter().filter_map(line).collect();
+    ensure!(problems.is_empty(), "not all servers are ready:{problems}");
+    Ok(())
+}
+
 /// Calls `act` for several servers at a time. A failure does not stop the others.
 async fn on_all<'a>(
     servers: impl IntoIterator<Item = &'a Server>,
     act: impl AsyncFn(&Server) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    on_several(PARALLEL, servers, act).await
+}
+
+async fn on_several<'a>(
+    at_a_time: usize,
+    servers: impl IntoIterator<Item = &'a Server>,
+    act: impl AsyncFn(&Server) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let act = async |server: &Server| Some(format!("  {}: {}", server.destination, chain(&act(server).await.err()?)));
-    let failures: Vec<Option<String>> = stream::iter(servers).map(act).buffered(PARALLEL).collect().await;
+    let failures: Vec<Option<String>> = stream::iter(servers).map(act).buffered(at_a_time).collect().await;
     let failures = Vec::from_iter(failures.into_iter().flatten());
     ensure!(failures.is_empty(), "run the command again when the reason is gone:\n{}", failures.join("\n"));
     Ok(())

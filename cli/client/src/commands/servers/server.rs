@@ -124,7 +124,11 @@ impl Server {
             (fact("systemd").is_empty(), "it has no systemd: install skep by hand (docs/start/install.md)".to_owned()),
             (fact("libc").is_empty(), "it has no glibc".to_owned()),
             (!fact("missing").is_empty(), format!("its kernel lacks the modules {}", fact("missing"))),
-            (self.facts.is_silent(), "its daemon does not answer: see journalctl -u skep".to_owned()),
+            // An interrupted upgrade is continued also if its programs do not start: the next ones may.
+            (
+                self.facts.is_silent() && fact("record").is_empty(),
+                "its daemon does not answer: see journalctl -u skep".to_owned(),
+            ),
             (is_full, "it has less than 1 GiB free in /var/lib".to_owned()),
             (
                 self.clock_offset.abs() > MAX_CLOCK_OFFSET,
@@ -138,6 +142,11 @@ impl Server {
     /// Whether its daemon runs the programs.
     pub fn is_current(&self, sources: &Sources) -> bool {
         self.has_sums("programs", sources)
+    }
+
+    /// Whether the programs are installed, whatever its daemon runs.
+    pub fn has_installed(&self, sources: &Sources) -> bool {
+        self.has_sums("files", sources)
     }
 
     fn has_sums(&self, fact: &str, sources: &Sources) -> bool {
@@ -169,9 +178,30 @@ impl Server {
         run(&self.destination, &["undo"], &[]).await.map(drop)
     }
 
-    /// Deletes those programs.
+    /// Deletes those programs, and the record of an upgrade.
     pub async fn confirm(&self) -> anyhow::Result<()> {
         run(&self.destination, &["confirm"], &[]).await.map(drop)
+    }
+
+    pub async fn keep_record(&self, record: &[u8]) -> anyhow::Result<()> {
+        run(&self.destination, &["record", &record.len().to_string()], record).await.map(drop)
+    }
+
+    /// Stops the daemon alone: containers keep running.
+    pub async fn stop(&self) -> anyhow::Result<()> {
+        self.report("stopping the daemon");
+        run(&self.destination, &["stop"], &[]).await.map(drop)
+    }
+
+    /// Installs the programs that were sent.
+    pub async fn replace(&self) -> anyhow::Result<()> {
+        self.report("replacing the programs");
+        run(&self.destination, &["replace"], &[]).await.map(drop)
+    }
+
+    pub async fn start(&self) -> anyhow::Result<()> {
+        self.report("starting the daemon");
+        run(&self.destination, &["start"], &[]).await.map(drop)
     }
 
     /// Lets its user reach the daemon by `ssh://`.

@@ -8,6 +8,7 @@ sum() { [ ! -e "$1" ] || sha256sum <"$1" | cut -d' ' -f1; }
 unit() { systemctl show --value -p "$1" skep 2>/dev/null || true; }
 program=$(unit ExecStart | sed -n 's/^{ path=\([^ ]*\) .*/\1/p')
 bin=$(dirname "${program:-/usr/local/bin/skep}")
+record=/var/lib/skep-upgrade.json
 
 firewall() {
   if has ufw && LC_ALL=C ufw status | grep -q '^Status: active'; then
@@ -49,9 +50,12 @@ inspect() {
   if has mkfs.xfs; then echo xfsprogs=installed; elif has apt-get || has dnf || has zypper; then echo xfsprogs=available; fi
   echo "firewall=$(firewall)"
   [ -z "$program" ] || echo "installed=$("$program" --version)"
+  echo "running=$("/proc/$(unit MainPID)/exe" --version 2>/dev/null)"
   if dpkg -s skep >/dev/null 2>&1 || rpm -q skep >/dev/null 2>&1; then echo packaged=yes; fi
   echo "programs=$(sum "/proc/$(unit MainPID)/exe") $(sum "$bin/skep-shim")"
+  echo "files=$(sum "$bin/skep") $(sum "$bin/skep-shim")"
   echo "received=$(sum "$bin/.skep.new") $(sum "$bin/.skep-shim.new")"
+  recorded
   status
 }
 
@@ -75,13 +79,34 @@ receive() {
   mv "$part" "$bin/.$1.new"
 }
 
+# Installs the programs that were received.
+replace() {
+  sync "$bin/.skep.new" "$bin/.skep-shim.new"
+  mv "$bin/.skep-shim.new" "$bin/skep-shim"
+  mv "$bin/.skep.new" "$bin/skep"
+}
+
+last_lines() { journalctl -q --no-pager -o cat -n 10 _SYSTEMD_UNIT=skep.service || true; }
+stop() { timeout 300 systemctl stop skep; }
+start() { timeout 300 systemctl start skep || { last_lines >&2; exit 1; }; }
+
+# BYTES: takes the record of an upgrade that stops all daemons from standard input. The socket's users may read it.
+record() {
+  (umask 027 && cat >"$record.new")
+  chgrp skep "$record.new" 2>/dev/null || true
+  sync "$record.new"
+  # A client that is killed sends only a part.
+  [ "$(wc -c <"$record.new")" = "$1" ] || { rm "$record.new"; echo "the record has not arrived whole" >&2; exit 1; }
+  mv "$record.new" "$record"
+}
+
+recorded() { printf 'record=%s\n' "$(cat "$record" 2>/dev/null)"; }
+
 # Runs the programs that were received. Standard input has the unit, for a server without one.
 activate() {
   text=$(cat)
-  sync "$bin/.skep.new" "$bin/.skep-shim.new"
   [ -z "$program" ] || for name in skep-shim skep; do ln -f "$bin/$name" "$bin/.$name.old"; done
-  mv "$bin/.skep-shim.new" "$bin/skep-shim"
-  mv "$bin/.skep.new" "$bin/skep"
+  replace
   if [ -z "$program" ]; then
     getent group skep >/dev/null || groupadd --system skep
     printf '%s\n' "$text" >/etc/systemd/system/.skep.new
@@ -90,7 +115,7 @@ activate() {
   fi
   systemctl enable --quiet skep
   ! timeout 300 systemctl restart skep || return 0
-  said=$(journalctl -q --no-pager -o cat -n 10 _SYSTEMD_UNIT=skep.service || true)
+  said=$(last_lines)
   # Here, because the client may be gone.
   undo || true
   echo "$said" >&2
@@ -106,7 +131,7 @@ undo() {
   timeout 300 systemctl restart skep
 }
 
-confirm() { rm -f "$bin/.skep.old" "$bin/.skep-shim.old"; }
+confirm() { rm -f "$bin/.skep.old" "$bin/.skep-shim.old" "$record"; }
 
 # Lets the user who has logged in reach the daemon by ssh://.
 admit() {

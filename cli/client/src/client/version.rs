@@ -1,0 +1,53 @@
+//! Recognises daemons that are too old to work with this release.
+
+use http::HeaderMap;
+use http::header::SERVER;
+
+/// The oldest release that works beside this one.
+pub const OLDEST_RELEASE: &str = "0.6.0";
+
+/// Whether a version such as `0.4.0` is below [`OLDEST_RELEASE`]. Any other text is not.
+pub fn is_outdated(version: &str) -> bool {
+    numbers(version).is_some_and(|found| Some(found) < numbers(OLDEST_RELEASE))
+}
+
+/// What to do, if the answer with these headers comes from a daemon that is too old.
+pub(super) fn advice(headers: &HeaderMap) -> Option<String> {
+    let server = headers.get(SERVER)?.to_str().ok()?;
+    let version = server.strip_prefix("Docker/skep-")?.split(' ').next()?;
+    is_outdated(version).then(|| {
+        format!(
+            "the daemon runs skep {version}, and this command needs {OLDEST_RELEASE} or later: run `skep cluster \
+             upgrade`, or stop all daemons, upgrade them and start them (docs/operate/upgrade.md)"
+        )
+    })
+}
+
+fn numbers(version: &str) -> Option<Vec<u32>> {
+    version.split('.').map(|part| part.parse().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn versions_are_compared_by_their_numbers() {
+        for version in ["0.1.0", "0.5.0", "0.5.12"] {
+            assert!(is_outdated(version), "{version}");
+        }
+        for version in ["0.6.0", "0.10.0", "1.0.0", env!("CARGO_PKG_VERSION"), "", "(GNU"] {
+            assert!(!is_outdated(version), "{version}");
+        }
+    }
+
+    #[test]
+    fn only_an_old_daemon_of_skep_is_named() {
+        let of = |server| advice(&HeaderMap::from_iter([(SERVER, HeaderValue::from_static(server))]));
+        assert!(of("Docker/skep-0.4.0 (linux)").unwrap().starts_with("the daemon runs skep 0.4.0, and"));
+        assert_eq!(of("Docker/skep-0.6.0 (linux)"), None);
+        assert_eq!(of("Docker/28.2.2 (linux)"), None);
+    }
+}
