@@ -7,7 +7,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use skep_proto::model::engine::{Output, OutputStream};
 
-/// The header with which a client asks for a marked stream, and with which a daemon since 0.5.0 agrees.
+/// The header with which a client asks for a marked stream, and with which a daemon agrees.
 pub const MARKED: &str = "x-skep-stream";
 
 /// In bytes.

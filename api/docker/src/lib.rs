@@ -14,6 +14,7 @@ mod list;
 mod listener;
 mod log_lines;
 mod names;
+mod old_client;
 mod one_host;
 mod peer;
 mod podman;

@@ -153,7 +153,7 @@ fn has_label(labels: &Labels, wanted: &str) -> bool {
     }
 }
 
-/// For containers without an identity: those with Swarm's life cycle, and those on nodes of earlier releases.
+/// For containers with Swarm's life cycle, which have no identity.
 fn show_as(container: &mut ContainerSummary, name: &str, service: &Service) {
     container.names = vec![format!("/{name}")];
     for port in service.endpoint.ports.iter().filter(|port| port.mode == PublishMode::Ingress).map(show_port) {

@@ -65,7 +65,7 @@ pub(crate) async fn route(State(app): State<App>, mut request: Request, next: Ne
         Ok(Location::Node(node)) => forward(&app, node, request).await.unwrap_or_else(ApiError::into_response),
         Err(error) => ApiError::from(error).into_response(),
     };
-    // Not in the route itself: managers, also those of earlier releases, read the errors of other nodes as JSON.
+    // Not in the route itself: managers read the errors of other nodes as JSON.
     if is_attach { error::as_raw_stream(response).await } else { response }
 }
 

@@ -1,5 +1,5 @@
-//! The client of all calls from managers to nodes, which serve [`crate::local_router`]. Paths, headers and bodies are
-//! those that released nodes understand.
+//! The client of all calls from managers to nodes, which serve [`crate::local_router`]. Paths, headers and bodies must
+//! also suit nodes of the previous release.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -122,21 +122,15 @@ impl HttpEngines {
         Ok(attached(hyper::upgrade::on(response).await.map_err(unreadable)?, framing, tty))
     }
 
-    /// Posts a question to a route that only skep has. `feature` is what an older daemon lacks.
+    /// Posts a question to a route that only skep has.
     async fn ask<A: DeserializeOwned>(
         &self,
         node: NodeId,
         path: &str,
         question: &(impl Serialize + Sync),
-        feature: &str,
     ) -> Result<A, RemoteError> {
         let question = serde_json::to_string(question).map_err(unreadable)?;
-        match self.call(node, Request::post(path), Some(question)).await {
-            Err(RemoteError::NotFound(_)) => {
-                Err(RemoteError::Failed(format!("its daemon is older than {feature}: upgrade it")))
-            }
-            response => read(response?).await,
-        }
+        read(self.call(node, Request::post(path), Some(question)).await?).await
     }
 
     /// `form` has the parameters that say what comes before each line.
@@ -268,43 +262,43 @@ impl RemoteEngines for HttpEngines {
     }
 
     async fn doctor(&self, node: NodeId, question: &Question) -> Result<Report, RemoteError> {
-        self.ask(node, "/skep/doctor/node", question, "skep doctor").await
+        self.ask(node, "/skep/doctor/node", question).await
     }
 
     async fn storage(&self, node: NodeId) -> Result<StorageReport, RemoteError> {
-        self.ask(node, "/skep/storage/node", &(), "the dashboard").await
+        self.ask(node, "/skep/storage/node", &()).await
     }
 
     async fn survey(&self, node: NodeId, query: &SurveyQuery) -> Result<Survey, RemoteError> {
-        self.ask(node, "/skep/survey/node", query, "the storage of Compose files").await
+        self.ask(node, "/skep/survey/node", query).await
     }
 
     async fn order_storage(&self, node: NodeId, order: &StorageOrder) -> Result<(), RemoteError> {
-        self.ask(node, "/skep/stack-storage/node", order, "the storage of stacks").await
+        self.ask(node, "/skep/stack-storage/node", order).await
     }
 
     async fn incoming_volumes(&self, node: NodeId) -> Result<BTreeMap<String, MoveProgress>, RemoteError> {
-        self.ask(node, "/skep/moves/node", &(), "moves of volumes").await
+        self.ask(node, "/skep/moves/node", &()).await
     }
 
     async fn standby_ages(&self, node: NodeId) -> Result<BTreeMap<String, Duration>, RemoteError> {
-        self.ask(node, "/skep/standbys/node", &(), "standbys").await
+        self.ask(node, "/skep/standbys/node", &()).await
     }
 
     async fn snapshots(&self, node: NodeId, call: &SnapshotCall) -> Result<Vec<Snapshot>, RemoteError> {
-        self.ask(node, "/skep/snapshots/node", call, "snapshots").await
+        self.ask(node, "/skep/snapshots/node", call).await
     }
 
     async fn ask_volume(&self, node: NodeId, question: &VolumeQuestion) -> Result<VolumeAnswer, RemoteError> {
-        self.ask(node, "/skep/files/node", question, "sent files").await
+        self.ask(node, "/skep/files/node", question).await
     }
 
     async fn fetch_image(&self, node: NodeId, request: &FetchImage) -> Result<(), RemoteError> {
-        self.ask(node, "/skep/images/fetch", request, "skep image push to nodes").await
+        self.ask(node, "/skep/images/fetch", request).await
     }
 
     async fn node_load(&self, node: NodeId, query: &LoadQuery) -> Result<LoadReport, RemoteError> {
-        self.ask(node, "/skep/load/node", query, "the dashboard").await
+        self.ask(node, "/skep/load/node", query).await
     }
 
     async fn search_logs(&self, node: NodeId, query: &HistoryQuery) -> Result<LogBatches, RemoteError> {
@@ -330,11 +324,11 @@ impl RemoteEngines for HttpEngines {
     }
 
     async fn failures(&self, node: NodeId, query: &HistoryQuery) -> Result<Failures, RemoteError> {
-        self.ask(node, "/skep/failures/node", query, "the history of tasks").await
+        self.ask(node, "/skep/failures/node", query).await
     }
 
     async fn load_history(&self, node: NodeId, query: &HistoryQuery) -> Result<LoadHistory, RemoteError> {
-        self.ask(node, "/skep/load/history/node", query, "the history of tasks").await
+        self.ask(node, "/skep/load/history/node", query).await
     }
 }
 

@@ -5,7 +5,6 @@ use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::Stored;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::{Document, DocumentId, Version};
 
@@ -66,21 +65,6 @@ pub async fn change<T: Stored + Clone + PartialEq>(
             Err(ControlError::OutOfSequence | ControlError::NameConflict(_)) => {}
             written => return written.map(|_| value),
         }
-    }
-}
-
-/// Refuses `what` while a manager that may lead would ignore it.
-///
-/// # Errors
-/// [`ControlError::FailedPrecondition`].
-pub fn require_version(state: &dyn ClusterState, what: &str) -> Result<(), ControlError> {
-    let nodes = state.nodes();
-    match nodes.iter().find(|node| node.manager.is_some() && !node.supports(Feature::Repositories)) {
-        None => Ok(()),
-        Some(node) => Err(ControlError::FailedPrecondition(format!(
-            "{what} needs a later release on the manager {}: upgrade all managers first",
-            node.description.hostname
-        ))),
     }
 }
 

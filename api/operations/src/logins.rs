@@ -5,7 +5,7 @@ use skep_backend::{ControlError, ControlPlane};
 use skep_proto::model::registry_auth::{Login, Logins, canonical};
 use skep_proto::reference::server_host;
 
-use crate::documents::{change, require_version};
+use crate::documents::change;
 
 /// Keeps their document small.
 const MAX_LOGINS: usize = 500;
@@ -19,9 +19,8 @@ pub fn stored(state: &dyn ClusterState) -> Logins {
 /// Adds a login, or replaces that of the same stack and registry.
 ///
 /// # Errors
-/// For a login without user or password, over a limit, and while a manager runs an earlier release.
+/// For a login without user or password, and over a limit.
 pub async fn put(control: &dyn ControlPlane, login: Login) -> Result<(), ControlError> {
-    require_version(&*control.current_state().await?, "a stored login")?;
     let login = Login { registry: canonical(server_host(&login.registry)), ..login };
     let parts = [&login.registry, &login.user, &login.password.0];
     if parts.iter().any(|part| part.is_empty()) || parts.iter().map(|part| part.len()).sum::<usize>() > MAX_BYTES {

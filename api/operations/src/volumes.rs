@@ -95,8 +95,8 @@ impl Backend {
     }
 }
 
-/// Whether it was a folder in a Compose file. The managers have no record of a stack that was removed under release
-/// 0.4.0, and a node may have left its cluster.
+/// Whether it was a folder in a Compose file. The managers may have no record of its stack: that may have been
+/// removed before stacks had records, or the node may have left its cluster.
 fn is_folder(volume: &Volume) -> bool {
     volume.labels.get(STACK_LABEL).is_some_and(|stack| folder_words(&volume.name, stack).is_some())
         && volume.mountpoint.join(CONTENT).exists()

@@ -4,7 +4,7 @@
 //! disks/NODE.ext4 or disks/NODE.xfs   the file system, which a loop device mounts on the node's directory
 //! disks/NODE.log                      the daemon's log, which must not lose its last lines; NODE/daemon.log links to it
 //! ```
-//! These files are the only record of the disks, so an earlier release that rewrites `lab.json` cannot lose them.
+//! These files are the only record of the disks; `lab.json` does not name them.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;

@@ -21,7 +21,6 @@ pub struct NewToken {
 #[serde(rename_all = "PascalCase")]
 pub struct CreatedToken {
     pub token: String,
-    /// An earlier release ignores those of the request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stacks: Vec<String>,
 }

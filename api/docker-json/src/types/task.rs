@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use skep_proto::model::status::{Reason, legacy};
+use skep_proto::model::status::Reason;
 
 use super::network::ClusterNetwork;
 use super::service::{PortConfig, TaskSpec};
@@ -87,9 +87,9 @@ impl Task {
 }
 
 impl TaskStatus {
-    /// Why the task failed or waits. A daemon of 0.3.0 sends only the sentence.
+    /// Why the task failed or waits. Without a known code, the sentence is the reason.
     pub fn reason(&self) -> Option<Reason> {
-        self.reason.clone().or_else(|| legacy::reason(&self.err))
+        self.reason.clone().or_else(|| (!self.err.is_empty()).then(|| Reason::other(&self.err)))
     }
 }
 
@@ -111,8 +111,6 @@ mod tests {
         let shown = json!(TaskStatus { reason: missing.clone(), ..TaskStatus::default() });
         assert_eq!(shown["Reason"], json!({"Code": "BindSourceMissing", "Path": "/srv/images"}));
         assert_eq!(read(shown), missing);
-        let text = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
-        assert_eq!(read(json!({"Err": text})), missing);
         assert_eq!(read(json!({"Err": "too hot", "Reason": {"Code": "Overheated"}})), Some(Reason::other("too hot")));
         assert_eq!(read(json!({"State": "running"})), None);
     }

@@ -59,10 +59,3 @@ async fn the_frames_of_an_attached_process_are_split_into_streams() {
     let output: Vec<_> = attached.output.map_ok(|piece| (piece.stream, piece.bytes)).try_collect().await.unwrap();
     assert_eq!(output, [(OutputStream::Stdout, Bytes::from("a")), (OutputStream::Stderr, Bytes::from("bc"))]);
 }
-
-#[tokio::test]
-async fn a_node_that_lacks_a_call_is_named_as_too_old() {
-    let (engines, _) = node("404 Not Found\r\ncontent-length: 28\r\n\r\n{\"message\":\"page not found\"}");
-    let error = engines.storage(NODE).await.unwrap_err();
-    assert_eq!(error.to_string(), "its daemon is older than the dashboard: upgrade it");
-}

@@ -144,10 +144,6 @@ impl File {
         let call = percent::encode(&serde_json::to_string(&call).expect("texts and numbers are JSON"));
         let request = http::Request::post(format!("/skep/stack-files/node?call={call}")).body(body);
         let request = request.map_err(|error| ApiError::bad_request(format!("the path is not valid: {error}")))?;
-        let response = remote::send(self.app.backend.remote.connect(node).await?, node, request).await?;
-        if response.status() == StatusCode::NOT_FOUND {
-            return Err(ApiError::conflict("its node runs an earlier release of skep: upgrade that".to_owned()));
-        }
-        Ok(response)
+        Ok(remote::send(self.app.backend.remote.connect(node).await?, node, request).await?)
     }
 }

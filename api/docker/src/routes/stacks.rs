@@ -43,12 +43,18 @@ pub(crate) fn routes() -> Router<App> {
 }
 
 /// `POST /skep/stacks/apply`: returns the plan of a stack, and writes it (`skep apply`).
-async fn apply(app: App, limit: Option<Extension<StackLimit>>, body: Body) -> Result<Json<Answer>, ApiError> {
+async fn apply(
+    app: App,
+    limit: Option<Extension<StackLimit>>,
+    headers: http::HeaderMap,
+    body: Body,
+) -> Result<Json<Answer>, ApiError> {
     let stacks = Stacks::new(app.backend)?.within(limit.map(|limit| limit.0));
     let bytes = extract::read_up_to(body, MAX_REQUEST_BYTES).await?;
     let request: Request =
         serde_json::from_slice(&bytes).map_err(|error| ApiError::bad_request(format!("invalid request: {error}")))?;
     drop(bytes);
+    crate::old_client::check(&headers, &request.wanted)?;
     Ok(Json(stacks.apply(request).await.or_else(Answer::of_error)?))
 }
 

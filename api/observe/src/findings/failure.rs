@@ -13,7 +13,7 @@ pub fn is_stuck(task: &Task) -> bool {
 pub fn summary(task: &Task) -> String {
     match &task.status.reason {
         Some(Reason::ImageUnavailable { image, .. }) => {
-            // A node of 0.3.0 does not say which image it is.
+            // A status that was stored without its code does not say which image it is.
             let first = task.spec.containers.first().filter(|_| image.is_empty());
             format!("the image {} cannot be pulled", without_digest(first.map_or(image, |first| &first.image)))
         }

@@ -38,7 +38,7 @@ pub fn is_absent(overview: &Overview, service: &ServiceOverview) -> bool {
 /// Whether it gets traffic on a node that reports.
 pub fn serves(overview: &Overview, task: &Task) -> bool {
     let node = node_of(overview, task).filter(|node| node.is_ready());
-    // Nodes of earlier releases report no state of a pod.
+    // A status from before an upgrade may lack the state of its pod.
     let is_ready = task.is_ready() || (task.status.state == TaskState::Running && task.status.pod.is_none());
     is_live(task) && is_ready && node.is_some_and(|node| !node.node.unready().contains(&task.id))
 }

@@ -10,7 +10,7 @@ const RECORD: &str = "SKEP_RECORD=1 cargo test -p skep-observe --lib reference";
 
 const INTRODUCTION: &str = r#"A finding is a problem of the cluster, with its cause and what to do. Its code says what is wrong, and its object where.
 A code keeps its name and meaning in all releases, while the sentences may change. Later releases add codes and kinds of
-objects; a manager of 0.4.0 sends neither.
+objects.
 
 | where | code and object |
 |---|---|

@@ -1,5 +1,4 @@
-//! Findings about labels that do not do what their author meant. Many clients show no warnings, and earlier releases
-//! gave none.
+//! Findings about labels that do not do what their author meant. Many clients show no warnings.
 
 use serde_json::Value;
 use skep_proto::model::doctor::Outcome;

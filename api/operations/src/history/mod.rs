@@ -1,7 +1,6 @@
 //! Logs, failures and load of present and past tasks. Every node is asked, since any may have run an earlier release
 //! of a service, and each one that does not answer is named.
 
-mod earlier;
 mod merge;
 mod node_logs;
 mod removed;
@@ -160,17 +159,17 @@ fn missing(state: Option<&dyn ClusterState>, node: &Node, query: &HistoryQuery, 
     MissingNode {
         node_id: node.id.to_string(),
         node: node.description.hostname.clone(),
-        lacks_tasks: state.is_none_or(|state| !selected_tasks(state, node, query).is_empty()),
+        lacks_tasks: state.is_none_or(|state| has_selected_tasks(state, node, query)),
         detail: error.to_string(),
     }
 }
 
-/// The selected tasks that the managers know on a node.
-fn selected_tasks(state: &dyn ClusterState, node: &Node, query: &HistoryQuery) -> Vec<(Origin, Task)> {
+/// Whether the managers know a selected task on the node.
+fn has_selected_tasks(state: &dyn ClusterState, node: &Node, query: &HistoryQuery) -> bool {
     let query = for_node(query, node);
-    let with_origin = |task: Task| {
+    let origin = |task: Task| {
         let service = state.service(task.service?)?;
-        let origin = Origin {
+        Some(Origin {
             service: service.spec.annotations.name.clone(),
             service_id: service.id.to_string(),
             stack: task.service_labels.get(STACK_LABEL).cloned().unwrap_or_default(),
@@ -180,8 +179,7 @@ fn selected_tasks(state: &dyn ClusterState, node: &Node, query: &HistoryQuery) -
             image: task.spec.containers.first()?.image.clone(),
             node_id: query.node_id.clone(),
             ..Origin::default()
-        };
-        query.selects(&origin).then_some((origin, task))
+        })
     };
-    state.tasks_on(node.id).into_iter().filter_map(with_origin).collect()
+    state.tasks_on(node.id).into_iter().filter_map(origin).any(|origin| query.selects(&origin))
 }

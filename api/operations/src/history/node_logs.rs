@@ -9,7 +9,7 @@ use skep_proto::model::Node;
 use skep_proto::model::history::{HistoryQuery, LogBatch};
 use tokio::sync::Semaphore;
 
-use super::{Batches, RETRY, SILENCE, earlier, for_node, missing, refusal, silence, within};
+use super::{Batches, RETRY, SILENCE, for_node, missing, refusal, silence, within};
 use crate::Backend;
 
 pub(super) struct NodeLogs {
@@ -24,15 +24,11 @@ pub(super) struct NodeLogs {
     resume_at: Option<u64>,
     /// The client knows that lines are missing, and no complete answer has come since.
     is_reported: bool,
-    /// The client knows that the node runs an earlier release.
-    has_named_release: bool,
 }
 
 struct Connection {
     batches: LogBatches,
     is_caught_up: bool,
-    /// It has the lines that the node's earlier release can give, and does not follow.
-    is_of_earlier_release: bool,
 }
 
 impl NodeLogs {
@@ -50,7 +46,6 @@ impl NodeLogs {
             has_connected: false,
             resume_at,
             is_reported: false,
-            has_named_release: false,
         };
         stream::unfold(logs, |mut logs| async { Some((logs.next().await?, logs)) }).boxed()
     }
@@ -68,7 +63,7 @@ impl NodeLogs {
                 continue;
             };
             let broken = |text: &str| RemoteError::Broken(text.to_owned());
-            let may_end = connection.is_caught_up && (!self.query.follow || connection.is_of_earlier_release);
+            let may_end = connection.is_caught_up && !self.query.follow;
             let error = match tokio::time::timeout(SILENCE, connection.batches.next()).await {
                 Ok(Some(Ok(batch))) if batch.is_valid() => {
                     connection.is_caught_up |= batch.is_caught_up;
@@ -107,14 +102,7 @@ impl NodeLogs {
             true => backend.engine.search_logs(query.clone()).await.map_err(refusal),
             false => within(node, backend.remote.search_logs(node.id, query)).await,
         };
-        let (batches, is_of_earlier_release) = match opened {
-            Err(RemoteError::NotFound(_)) => {
-                let notice = (!std::mem::replace(&mut self.has_named_release, true)).then(earlier::notice);
-                (stream::iter(notice).chain(backend.logs_of_earlier_release(node, query)?).map(Ok).boxed(), true)
-            }
-            opened => (opened?, false),
-        };
-        Ok(Connection { batches, is_caught_up: false, is_of_earlier_release })
+        Ok(Connection { batches: opened?, is_caught_up: false })
     }
 
     fn accept(&mut self, mut batch: LogBatch) -> LogBatch {

@@ -5,12 +5,12 @@ use std::io::{IsTerminal, Write};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use clap::Args;
-use http::{Method, StatusCode};
+use http::Method;
 use skep_docker_json::time::log_timestamp;
 use skep_proto::model::history::{LogBatch, Origin};
 use skep_proto::text::is_unprintable;
 
-use super::{EARLIER_DAEMON, Gaps, Subject, TimeFlags, label, status_of};
+use super::{Gaps, Subject, TimeFlags, label};
 use crate::client::{Client, encode, for_each_line, whole};
 use crate::commands::container::LogFlags;
 use crate::commands::project::StackName;
@@ -64,11 +64,6 @@ pub struct Style<'a> {
     pub separates_streams: bool,
 }
 
-/// The daemon lacks the route. To a token it says that it forbids it.
-#[derive(Debug, thiserror::Error)]
-#[error("{EARLIER_DAEMON}")]
-pub struct NoHistory;
-
 pub async fn run(flags: StackLogsFlags, client: &Client) -> anyhow::Result<()> {
     let StackLogsFlags { times, grep, follow, tail, timestamps, raw, stack } = flags;
     let style = Style { timestamps, label: if raw { None } else { Some(&label) }, separates_streams: false };
@@ -85,14 +80,7 @@ pub async fn print(client: &Client, search: &Search, style: &Style<'_>) -> anyho
     query.extend(search.grep.iter().map(|pattern| format!("&grep={}", encode(pattern))));
     let (subject, exists) = search.subject.find(client).await?;
     let path = format!("/skep/logs?{subject}&{query}&follow={}", search.follow && exists);
-    let is_stack = matches!(search.subject, Subject::Stack(_));
-    let answer =
-        client.open(Method::GET, &path, &[], whole(Bytes::new())).await.map_err(|error| match status_of(&error) {
-            Some(StatusCode::NOT_FOUND) => NoHistory.into(),
-            // Only a stack can be forbidden otherwise.
-            Some(StatusCode::FORBIDDEN) if !is_stack => NoHistory.into(),
-            _ => error,
-        })?;
+    let answer = client.open(Method::GET, &path, &[], whole(Bytes::new())).await?;
     let (mut gaps, mut is_complete, mut has_lines) = (Gaps::default(), false, false);
     let printed = for_each_line(answer, |line| {
         let batch: LogBatch = serde_json::from_slice(line).context("the daemon sent invalid lines")?;

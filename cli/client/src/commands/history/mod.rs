@@ -19,8 +19,6 @@ use super::filters;
 use crate::client::{ApiError, Client, encode, is_not_found};
 use crate::output::human::short_id;
 
-const EARLIER_DAEMON: &str = "this daemon keeps no history of tasks: upgrade it, or use another manager";
-
 /// Whose history is read.
 #[derive(Debug, Clone)]
 pub enum Subject {
@@ -90,10 +88,7 @@ fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
 
 /// Reads an answer of skep's own form, in which no key stands for another.
 async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<T> {
-    match client.call(http::Method::GET, path, None).await {
-        Err(error) if is_not_found(&error) => bail!(EARLIER_DAEMON),
-        answer => Ok(serde_json::from_slice(&answer?)?),
-    }
+    Ok(serde_json::from_slice(&client.call(http::Method::GET, path, None).await?)?)
 }
 
 /// `SERVICE.SLOT.TASK@NODE`, with the name of a pod's container before the `@`.

@@ -25,12 +25,10 @@ pub async fn wait_until_empty(client: &Client, node: &Node, may_stay: bool) -> a
     let query = format!("/tasks?filters={}", filters(&[("node", [node.id.clone()])]));
     let (mut last_reported, mut shown) = (usize::MAX, Shown::default());
     let mut reported_budgets = BTreeSet::new();
-    // A manager of an earlier release lists no volumes.
-    let has_volumes = client.get::<Vec<VolumeCopy>>("/skep/volumes").await.is_ok_and(|all| !all.is_empty());
     loop {
         // Such a node reports no end of a task, and sends no volume.
         let is_down = client.get::<Node>(&format!("/nodes/{}", node.id)).await?.status.state == "down";
-        let mut volumes = if has_volumes { moves::copies(client).await? } else { Vec::new() };
+        let mut volumes = moves::copies(client).await?;
         volumes.retain(|copy| copy.node == node.description.hostname && copy.state != CopyState::Lost);
         let moving: Vec<&VolumeCopy> = volumes.iter().filter(|copy| copy.moving.is_some()).collect();
         if !moving.is_empty() && !is_down {

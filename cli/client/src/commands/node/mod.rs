@@ -232,7 +232,7 @@ fn next_step(lost: &VolumeCopy) -> String {
     )
 }
 
-/// None are known to a manager of an earlier release.
+/// They are only for a warning, so a failed request counts as none.
 async fn lost_volumes(client: &Client) -> Vec<VolumeCopy> {
     let copies: Vec<VolumeCopy> = client.get("/skep/volumes").await.unwrap_or_default();
     copies.into_iter().filter(|copy| copy.state == CopyState::Lost).collect()

@@ -21,7 +21,7 @@ use skep_proto::text::printable;
 use crate::client::output::{of_body, own};
 use crate::client::{Client, encode, is_not_found, whole};
 use crate::commands::container::LogFlags;
-use crate::commands::history::logs::{NoHistory, Search, Style, print};
+use crate::commands::history::logs::{Search, Style, print};
 use crate::commands::history::{Subject, TimeFlags};
 use crate::output::advise;
 use crate::output::human::short_id;
@@ -92,13 +92,7 @@ pub async fn run(flags: LogsFlags, client: &Client) -> anyhow::Result<()> {
     let search = Search { subject, times, grep: flags.grep.clone(), follow, tail: tail.clone() };
     let label = |origin: &Origin| label(&flags, digits, origin);
     let style = Style { timestamps, label: if raw { None } else { Some(&label) }, separates_streams: true };
-    match (print(client, &search, &style).await, path) {
-        (Err(error), Some(path)) if error.is::<NoHistory>() && flags.grep.is_none() => {
-            print_existing(&flags, client, &path, raw, digits).await
-        }
-        (Err(error), None) if error.is::<NoHistory>() => anyhow::bail!("no such task or service: {}", flags.service),
-        (printed, _) => printed,
-    }
+    print(client, &search, &style).await
 }
 
 async fn find(flags: &LogsFlags, client: &Client) -> anyhow::Result<Target> {

@@ -122,14 +122,12 @@ pub async fn list(client: &Client, volume: &str, target: Option<&str>) -> anyhow
     client.get(&format!("/skep/volumes/{}/backups?target={}", encode(volume), encode(target.unwrap_or_default()))).await
 }
 
-/// Removes nothing unless each id names a backup of `all`, whose route is `path`. A whole id need not be listed:
-/// managers of release 0.4.0 leave damaged backups out.
+/// Removes nothing unless each id names a backup of `all`, whose route is `path`.
 pub async fn remove(client: &Client, path: &str, all: &BackupList, ids: &[String]) -> anyhow::Result<()> {
     let damaged = all.damaged.iter().map(|damaged| Backup { id: damaged.id.clone(), ..Backup::default() });
     let known = Vec::from_iter(damaged.chain(all.backups.iter().cloned()));
     let whole = |id: &String| {
-        let listed = choose(&known, Some(id), None)?.map(|backup| backup.id.clone());
-        let found = listed.or_else(|| (is_id(id) && id.len() == 64).then(|| id.clone()));
+        let found = choose(&known, Some(id), None)?.map(|backup| backup.id.clone());
         found.with_context(|| format!("{} has no backup {}; nothing was removed", all.target, printable(id)))
     };
     for id in ids.iter().map(whole).collect::<anyhow::Result<std::collections::BTreeSet<_>>>()? {
