@@ -284,14 +284,12 @@ pub async fn open_containers(config: &Config) -> anyhow::Result<Containers> {
 pub async fn start_netd(config: &Config, program: PathBuf) -> anyhow::Result<netd::Client> {
     let mut settings = netd::ClientConfig::new(config.root.join("network").join("netd"), program);
     let outside = detached_cgroup::create(&config.cgroup_parent).context("creating a cgroup beside the daemon's")?;
-    if let Some(dir) = &outside {
+    if let Some(dir) = outside {
         settings.args = vec!["--cgroup".into(), dir.into()];
     }
     let client = netd::Client::start(settings).await.context("starting the name server (skep net)")?;
-    if let Some(dir) = outside {
-        // A name server that an earlier release started is still in the unit.
-        detached_cgroup::add(&dir, client.process_id().await?)
-            .context("moving the name server out of the daemon's unit")?;
+    if let Err(error) = client.replace_if_outdated().await {
+        tracing::warn!(error = %skep_proto::chain(&error), "cannot replace the name server, which continues to serve");
     }
     Ok(client)
 }

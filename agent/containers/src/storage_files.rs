@@ -138,7 +138,6 @@ fn can_be_torn(stat: &PathStat) -> bool {
     stat.name == "." || stat.size > PAGE
 }
 
-/// Never "not found", by which a manager knows a node of an earlier release.
 fn refused(error: &(dyn std::error::Error + 'static)) -> EngineError {
     EngineError::Conflict(skep_proto::chain(error))
 }

@@ -1,5 +1,5 @@
 //! The parent and reaper of one container, and the program of the built-in image. [`main`] is the program `skep-shim`;
-//! the daemon uses only [`protocol`], [`cgroup`], [`clock`] and [`send_signal`].
+//! the daemon uses only [`protocol`], [`cgroup`] and [`clock`].
 //!
 //! ```text
 //! skep-shim run DIR          the shim of the container whose run directory is DIR
@@ -27,8 +27,6 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-pub use self::sys::send_signal;
-
 /// Exit code for a wrong command line (sysexits.h).
 const EX_USAGE: u8 = 64;
 
@@ -39,8 +37,7 @@ pub fn main() -> ExitCode {
     let words: Vec<OsString> = words.collect();
     match Path::new(&program).file_name().and_then(|name| name.to_str()) {
         Some("sh") => return whoami::shell(&words),
-        // A daemon up to 0.4.0 names the mode, and starts this program between its installation and the restart.
-        Some("docker-init") if !words.starts_with(&["init".into(), "--".into()]) => return init::main(&words),
+        Some("docker-init") => return init::main(&words),
         _ => {}
     }
     let outcome = match words.split_first() {

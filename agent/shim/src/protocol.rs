@@ -14,7 +14,7 @@ use prost::bytes::Bytes;
 
 pub use self::freeze::{Freeze, FrozenFor, FrozenSince, Leases, Pause, Thaw, UNSUPPORTED};
 
-/// Version of this protocol. A daemon also supports the versions of the two previous releases.
+/// Version of this protocol. A daemon adopts the shims of every release, so it has never changed.
 pub const VERSION: u32 = 1;
 /// Format of [`Params`] and [`ExitRecord`].
 pub const FORMAT: u32 = 1;
@@ -122,7 +122,7 @@ pub struct Params {
     /// Cgroup directory to which the shim itself moves; empty to stay in the daemon's cgroup.
     #[prost(string, tag = "17")]
     pub own_cgroup: String,
-    // Tag 18 was used by earlier releases.
+    // Tag 18 is reserved.
     /// Limits of the container, in the order in which they are set.
     #[prost(message, repeated, tag = "19")]
     pub limits: Vec<CgroupValue>,
@@ -326,7 +326,7 @@ pub struct Attach {
     pub stdout: bool,
     #[prost(bool, tag = "3")]
     pub stderr: bool,
-    /// The container waits for this client as long as it takes. Shims before 0.5.0 treat all clients as onlookers.
+    /// The container waits for this client as long as it takes.
     #[prost(bool, tag = "4")]
     pub is_owner: bool,
 }

@@ -29,7 +29,7 @@ impl ImagePeers for Managers {
         });
         let found = match answer.await {
             Ok(Some(found)) => found.into_inner(),
-            // No node has it, or the managers are older than this node.
+            // No node has it.
             Ok(None) | Err(ClusterError::Refused { .. }) => return Ok(None),
             Err(error @ ClusterError::Unreachable(_)) => return Err(ImageError::Registry(error.to_string())),
         };

@@ -32,7 +32,7 @@ pub async fn announce(departure: Departure, describe: &watch::Sender<NodeDescrip
                     return;
                 }
             }
-            // The managers have an earlier release, or have removed this node.
+            // The managers have removed this node.
             Ok(Ok(None) | Err(ClusterError::Refused { .. })) => return,
             Ok(Ok(Some(_)) | Err(ClusterError::Unreachable(_))) | Err(_) => {}
         }

@@ -98,12 +98,6 @@ impl Containers {
             if record.state.pid != pid {
                 self.record_running(&entry, pid, at_nanos);
             }
-            // A daemon of an earlier release has paused it without the shim.
-            if last_status == ContainerStatus::Paused
-                && let Err(error) = self.set_paused(&entry, true).await
-            {
-                tracing::debug!(container.id = %entry.id, %error, "renewing a pause");
-            }
             run_state.options.network = record.network.clone();
             match rootfs::hold(&PathBuf::from(format!("/proc/{pid}/root"))) {
                 Ok(root) => {

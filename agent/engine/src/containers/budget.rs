@@ -104,7 +104,7 @@ impl Inner {
 }
 
 impl Containers {
-    /// Keeps a budget from now on, also for the containers that an earlier release has started.
+    /// Keeps a budget from now on, also for the containers that run already.
     pub async fn keep_budget(&self, reserve: Reserve) -> io::Result<()> {
         self.inner.budget.reserve.get_or_init(|| reserve);
         let this = self.clone();

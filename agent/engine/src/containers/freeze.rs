@@ -132,10 +132,16 @@ pub(super) async fn within<T>(
     timeout(limit, request).await.map_err(|elapsed| ShimError::Disconnected(elapsed.into()))?
 }
 
-pub(super) fn failure(context: &'static str, entry: &Entry, error: ShimError) -> ContainerError {
+/// A container keeps its shim through upgrades, so that shim may lack a request.
+pub(super) fn restart_needed(entry: &Entry) -> ContainerError {
     let name = entry.read(|record| record.config.name.clone());
+    ContainerError::Conflict(format!("restart the container {name}: its shim is of an earlier release"))
+}
+
+pub(super) fn failure(context: &'static str, entry: &Entry, error: ShimError) -> ContainerError {
     if error.is_unsupported() {
-        return ContainerError::Conflict(format!("restart the container {name}: its shim is of an earlier release"));
+        return restart_needed(entry);
     }
+    let name = entry.read(|record| record.config.name.clone());
     ContainerError::internal(context, io::Error::other(format!("container {name}: {}", skep_proto::chain(&error))))
 }

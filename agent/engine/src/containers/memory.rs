@@ -77,7 +77,6 @@ impl Containers {
 }
 
 fn killed_child(origin: Origin, at: Timestamp) -> Failure {
-    // Clients up to 0.4.0 show the detail.
     let detail = "a child process ran out of memory".to_owned();
     let reason = Reason::Exited { exit_code: 137, is_out_of_memory: true, detail };
     Failure {

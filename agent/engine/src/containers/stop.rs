@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use skep_io::task::boxed;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerStatus;
 use skep_shim::protocol::{Kill, Op, Pause};
 
 use super::entry::Entry;
+use super::freeze::restart_needed;
 use super::shim::{ANSWER_TIMEOUT, Connection, ShimError};
 use super::{ContainerError, Containers, EventKind, blocking};
 
@@ -169,24 +169,12 @@ impl Containers {
         match Connection::open(&entry.paths.run()).await {
             Ok(mut shim) => match shim.ask(kill).await {
                 Ok(_) | Err(ShimError::Disconnected(_)) => Ok(()),
-                // Shims up to 0.4.0 refuse real-time signals.
-                Err(ShimError::Refused(_)) if signal > libc::SIGSYS && self.signal_directly(entry, signal) => Ok(()),
+                Err(ShimError::Refused(text)) if text.contains("invalid signal") => Err(restart_needed(entry)),
                 Err(e) => Err(ContainerError::Conflict(format!("Container {} is not running: {e}", entry.id))),
             },
             // The container has just ended.
             Err(_) => Ok(()),
         }
-    }
-
-    /// `false` if the container's first process has ended.
-    fn signal_directly(&self, entry: &Entry, signal: i32) -> bool {
-        let pid = entry.state().pid;
-        let process = Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-        // The number may belong to another process by now.
-        process.is_some_and(|process| {
-            self.cgroups_of(entry).pids(&entry.id.to_string()).contains(&pid)
-                && skep_shim::send_signal(&process, signal).is_ok()
-        })
     }
 
     /// Freezes or thaws a container.
@@ -220,14 +208,16 @@ impl Containers {
 
     /// Through the shim, which has other reasons to keep the container frozen.
     #[boxed]
-    pub(super) async fn set_paused(&self, entry: &Entry, is_paused: bool) -> Result<(), ContainerError> {
+    async fn set_paused(&self, entry: &Entry, is_paused: bool) -> Result<(), ContainerError> {
         let failed = |e| ContainerError::internal("freezing or thawing the container", e);
         let ask = async { Connection::open(&entry.paths.run()).await?.ask(Op::Pause(Pause { is_paused })).await };
         match tokio::time::timeout(ANSWER_TIMEOUT, ask).await.map_err(|e| failed(e.into()))? {
             Ok(_) => Ok(()),
+            Err(error) if error.is_unsupported() && is_paused => Err(restart_needed(entry)),
+            // It may have been paused before an upgrade, and could not be restarted otherwise.
             Err(error) if error.is_unsupported() => {
                 let (cgroups, name) = (self.cgroups_of(entry), entry.id.to_string());
-                blocking(move || cgroups.freeze(&name, is_paused).map_err(failed)).await
+                blocking(move || cgroups.freeze(&name, false).map_err(failed)).await
             }
             Err(ShimError::Disconnected(_)) => {
                 Err(ContainerError::Conflict(format!("Container {} is not running", entry.id)))

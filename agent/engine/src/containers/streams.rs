@@ -78,7 +78,7 @@ pub fn pair(wanted: StreamSelection, tty: bool, is_owner: bool) -> (Attached, Cl
 
 fn dropped(is_owner: bool) -> io::Error {
     io::Error::other(if is_owner {
-        "the container's shim has died, or is from before skep 0.5.0 and drops slow readers: restart the container"
+        "the container's shim has died, or is of an earlier release that drops slow readers: restart the container"
     } else {
         "the container's shim has died, or this client attached after the start and has read too slowly: read the log"
     })

@@ -25,8 +25,8 @@ pub const CATALOG: &str = "content/images.redb";
 const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");
 /// Full reference to image id.
 const NAMES: TableDefinition<'_, &str, &str> = TableDefinition::new("names");
-/// Full reference with a tag to when it was last set here, in milliseconds since the Unix epoch. Earlier releases do not
-/// have the table, and leave it as it is.
+/// Full reference with a tag to when it was last set here, in milliseconds since the Unix epoch. A stored catalog may
+/// lack the table.
 const TAGGED: TableDefinition<'_, &str, u64> = TableDefinition::new("tagged");
 /// Format number of the tables, for later releases.
 const FORMAT: TableDefinition<'_, (), u64> = TableDefinition::new("format");

@@ -166,7 +166,6 @@ impl ContentStore {
         self.ingest.join(format!("{}.partial", digest.hex()))
     }
 
-    /// Earlier releases remove such files at open, because they cannot continue them.
     pub(super) fn parts_path(&self, digest: &Digest) -> PathBuf {
         self.ingest.join(format!("spool-{}.parts", digest.hex()))
     }

@@ -89,7 +89,7 @@ pub struct PeerImage {
     pub manifest: Vec<u8>,
     /// The index from which the manifest was chosen.
     pub index: Option<Digest>,
-    /// Permits other nodes to read what this one has of the image; empty if managers are older.
+    /// Permits other nodes to read what this one has of the image.
     pub ticket: String,
     /// Nodes that have the image, then nodes that fetch it as well.
     pub nodes: Vec<Arc<dyn PeerNode>>,
@@ -195,7 +195,7 @@ impl Images {
                 source.forwarded_document(&manifest.config.digest).await?
             }
         };
-        // Managers of earlier releases offer any node's part of an image for several platforms.
+        // Nodes may have different parts of an image for several platforms.
         let (has, wanted) = (ImageDocument::parse(&config)?.platform, Platform::host());
         if index.is_some() && !has.runs_on(&wanted) {
             return Err(ImageError::NoManifest(format!("other nodes have {reference} for {has}, not for {wanted}")));

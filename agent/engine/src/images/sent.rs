@@ -26,7 +26,7 @@ use super::{Draft, ImageLayer, ImageRef, Images, Platform};
 
 /// Has the repository for which the image was made. Nodes fetch a digest under any name, so the name proves nothing.
 const LABEL: &str = "skep.sent-files";
-/// Begins the label of an image with several layers. Release 0.4.0 would read only the first, and refuses this label.
+/// Begins the label of an image with several layers.
 const FORMAT_2: &str = "2 ";
 const LISTING: &[u8] = b"listing";
 const CHANGES: &[u8] = b"changes";

@@ -26,7 +26,8 @@ pub fn create(parent: &str) -> io::Result<Option<PathBuf>> {
     Ok(Some(dir))
 }
 
-/// Up to 0.4.0 the cgroup was below the containers' parent. A process that cannot be moved works there as before.
+/// Shims that have run through an upgrade may be below the containers' parent, where the budget could kill them. One
+/// that cannot be moved keeps working there.
 fn take_over(earlier: &Path, dir: &Path) {
     let Ok(listed) = fs::read_to_string(earlier.join("cgroup.procs")) else { return };
     for pid in listed.lines().filter_map(|line| line.parse().ok()) {

@@ -51,7 +51,7 @@ pub fn namespaces(input: &Input<'_>) -> Vec<Value> {
         Netns::Path(path) => namespaces.push(json!({"type": "network", "path": path})),
         Netns::Host => {}
     }
-    // A container of an earlier release may have no setting.
+    // A stored container may lack the setting.
     if !isolation.host_cgroups.unwrap_or(!input.unified || input.config.privileged) {
         namespaces.push(json!({"type": "cgroup"}));
     }

@@ -3,7 +3,7 @@
 //! ```text
 //! volumes/<name>/_data          the content
 //! volumes/<name>/volume.json    labels, options, creation time
-//! volumes/<name>/plugin.json    the same of a volume whose content a plugin has; earlier releases leave it alone
+//! volumes/<name>/plugin.json    the same of a volume whose content a plugin has
 //! volumes/<name>/mounted        where the plugin has mounted it, and since which boot
 //! volumes/<name>/sealed         the epoch of a move, while no container may use the volume
 //! volumes/<name>/leased         exists if containers may write to the volume only under a lease

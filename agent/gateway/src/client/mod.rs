@@ -15,7 +15,6 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 use skep_backend::gateway::ProcessError;
 use skep_proto::model::TaskId;
 use skep_proto::model::gateway::{GatewayOrders, GatewayRequest};
-use skep_proto::model::route::{self, Route};
 use skep_proto::model::traffic::RouteUsage;
 use skep_proto::model::view::NetworkView;
 use tokio::net::UnixStream;
@@ -23,8 +22,8 @@ use tokio::net::UnixStream;
 use self::process::Process;
 
 const SUFFIX: &str = ".sock";
-/// Ends the names of the processes that read the options of `Feature::RouteFilters`.
-const FILTERS_SUFFIX: &str = ".15.sock";
+/// Ends the names of new processes. After a downgrade, a daemon of 0.6.0 would stop any other without a handover.
+const NEW_SUFFIX: &str = ".15.sock";
 /// The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
@@ -113,11 +112,6 @@ impl Client {
         }
         let mut current = None;
         for mut process in std::mem::take(processes) {
-            // It would misread the options, and serve its open connections without them.
-            if !process.name.ends_with(FILTERS_SUFFIX) && needs_filters_version(orders) {
-                self.stop(process).await;
-                continue;
-            }
             match process.apply(orders, view, &mut self.usage).await {
                 Ok(()) => {
                     current = current.or(is_right(&process).then_some(processes.len()));
@@ -149,7 +143,7 @@ impl Client {
                 .map_err(|error| ProcessError::Listen { port: *port, error })
         };
         self.listeners = ports.iter().map(open).collect::<Result<_, _>>()?;
-        let name = format!("{}-{:08x}{FILTERS_SUFFIX}", self.program, rand::random::<u32>());
+        let name = format!("{}-{:08x}{NEW_SUFFIX}", self.program, rand::random::<u32>());
         let started = async {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             let dir = File::open(&self.dir)?;
@@ -189,13 +183,6 @@ impl Client {
     fn forget(&self, process: &Process) {
         _ = fs::remove_file(self.dir.join(&process.name));
     }
-}
-
-fn needs_filters_version(orders: &GatewayOrders) -> bool {
-    orders
-        .services
-        .values()
-        .any(|service| route::ServiceRoutes::of(&service.labels).served.iter().any(Route::needs_filters_version))
 }
 
 /// The address of a Unix socket has at most 107 bytes.

@@ -41,7 +41,7 @@ const MAX_IDLE_UNPROVEN: usize = 64;
 /// client that does not read stalls no other.
 const MAX_STREAMS: usize = 100;
 const STREAM_WINDOW: u32 = 2 << 20;
-/// A pod without a readiness probe is offered before it listens, and so is a task on a node of an earlier release.
+/// A pod without a readiness probe is offered before it listens.
 const STARTING: Duration = Duration::from_secs(10);
 
 /// A port of a task, and what it speaks.

@@ -150,25 +150,6 @@ async fn a_401_leads_to_the_sign_in_and_a_renewed_session_reaches_the_client() {
 }
 
 #[tokio::test]
-async fn a_process_of_an_earlier_release_ends_before_it_could_misread_the_guard() {
-    let mut node = Node::new();
-    node.serve(1, "http://a", "").await;
-    let mut open = TcpStream::connect(("127.0.0.1", node.ports[0])).await.unwrap();
-    open.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    assert!(open.read(&mut [0; 4096]).await.unwrap() > 0);
-    let dir = node.dir.path().join("gateway");
-    let earlier = dir.join("first-00000000.sock");
-    std::fs::rename(std::fs::read_dir(&dir).unwrap().next().unwrap().unwrap().path(), &earlier).unwrap();
-    node.client = client(&node.dir, "second");
-    node.apply().await;
-    assert!(earlier.exists(), "it retires with an open connection");
-    node.route(1, "http://a", GUARD);
-    node.apply().await;
-    assert!(!earlier.exists());
-    assert_eq!(status(&node.get("a", "/", "").await), 503);
-}
-
-#[tokio::test]
 async fn a_path_cannot_leave_a_prefix_that_the_service_leaves_open() {
     let mut node = Node::new();
     start_sso(&mut node, "http://auth.test").await;

@@ -1,7 +1,7 @@
 //! Records other than addresses.
 //!
 //! A zone keeps each as a name without an address, in the form of a zone file: `db.shop.svc cname example.com`. No query
-//! matches a name with a space. So patches, snapshots and name servers of earlier releases need not know these records.
+//! matches a name with a space. So patches and snapshots need not know these records.
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {

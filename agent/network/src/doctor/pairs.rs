@@ -181,7 +181,7 @@ fn tunnel(seen: &PeerProbe, endpoint: SocketAddr, link: &Link) -> Check {
     if seen.is_kept_alive && link.handshake.is_some_and(|ago| ago > STALE) {
         let advice = format!(
             "a router or firewall between the two nodes lets only one of them begin, or forgets UDP flows within {} s: \
-             forward UDP {} to the node behind it, and upgrade that node if it runs an earlier release",
+             forward UDP {} to the node behind it",
             KEEPALIVE.as_secs(),
             endpoint.port()
         );

@@ -112,7 +112,7 @@ impl Inner {
     }
 
     fn contested(&self, view: &NetworkView) -> BTreeSet<Port> {
-        // Earlier releases let a service have this port while the node is alone, and no tunnel needs it then.
+        // A stored service may have this port. No tunnel needs it while the node is alone.
         let is_idle =
             |port: &Port| view.peers.len() == 1 && (port.0, port.1) == (Protocol::Udp, self.config.wireguard_port);
         let published = view.services.keys().flat_map(|id| ingress::ports(view, *id)).map(|(port, _)| port);

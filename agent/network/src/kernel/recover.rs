@@ -15,11 +15,11 @@ use super::cells::Cells;
 use super::conntrack::cleanup::Cleanup;
 use super::node::{Node, ranges, shared, sysctl};
 use super::persisted::PersistedSandbox;
-use super::sandbox::{self, LiveSandbox, ports_of};
+use super::sandbox::{LiveSandbox, ports_of};
 use super::state::{Bridge, Bridge6, LastKnownCluster, Record, State, netns_path};
 use super::switch::Switch;
 use super::{Inner, LiveCell, MAX_BUSY_SANDBOXES, SwitchCell, lock};
-use crate::config::{Config, NodeIdentity, PORT_GROUP};
+use crate::config::{Config, NodeIdentity};
 use crate::error::{NetworkError, Step};
 use crate::netd::NetdClient;
 use crate::netlink::{Requests, Rtnl};
@@ -91,34 +91,10 @@ pub fn recover(
     };
     inner.write_bridges()?;
     sysctl::raise_neighbour_thresholds(&inner.netns);
-    complete_task_links(&inner)?;
     // With the stored state of the cluster, so that its traffic continues until the first view arrives.
     inner.sync_node()?;
     inner.open_firewalls();
     Ok(inner)
-}
-
-/// Adds IPv6 addresses to task links that an older release created.
-fn complete_task_links(inner: &Inner) -> Result<(), NetworkError> {
-    for (id, cell) in inner.live.all() {
-        let Some(mut record) = inner.state().records.get(&id).cloned() else { continue };
-        let live = cell.try_lock();
-        let Some(live) = live.ok().as_ref().and_then(|live| live.as_ref().map(|live| (live.netns.clone(), live.dns)))
-        else {
-            continue;
-        };
-        let (netns, dns) = live;
-        match sandbox::complete_task_link(inner, &netns, &mut record) {
-            Ok(false) => {}
-            Ok(true) => {
-                PersistedSandbox { record: record.clone(), dns }.write(&inner.record_path(&id))?;
-                inner.state().records.insert(id, record);
-            }
-            // Missing links are created again by the watch.
-            Err(error) => tracing::warn!(%error, sandbox.id = %id, "a sandbox has no IPv6 yet"),
-        }
-    }
-    Ok(())
 }
 
 type Found = (BTreeMap<SandboxId, Record>, BTreeMap<SandboxId, LiveCell>);
@@ -176,20 +152,15 @@ fn remove_leftover_links(
     records: &BTreeMap<SandboxId, Record>,
 ) -> Result<(), NetworkError> {
     let names = config.names();
-    let (mut known, mut ports) = (BTreeSet::new(), BTreeSet::new());
+    let mut known = BTreeSet::new();
     for record in records.values() {
         known.insert(names.task_link(record.slot));
-        ports.extend(record.links.iter().map(|link| names.bridge_port(record.slot, link.number())));
+        known.extend(record.links.iter().map(|link| names.bridge_port(record.slot, link.number())));
     }
     let mut rtnl = Rtnl::open(netns).step("open rtnetlink")?;
     let mut requests = Requests::new();
     for link in rtnl.links().step("read links")? {
-        if ports.contains(&link.name) {
-            // An older release created them without a group.
-            requests.set_group(link.index, PORT_GROUP);
-        } else if names.is_temporary_vxlan(&link.name)
-            || (names.is_sandbox_link(&link.name) && !known.contains(&link.name))
-        {
+        if names.is_temporary_vxlan(&link.name) || (names.is_sandbox_link(&link.name) && !known.contains(&link.name)) {
             requests.delete_link(&link.name);
         }
     }
@@ -201,7 +172,7 @@ fn bridges(config: &Config) -> BTreeMap<String, Bridge> {
     read_bridges(&config.state_dir).unwrap_or_default()
 }
 
-/// An older daemon may have written no such record.
+/// A stored folder may lack the record.
 fn read_settings<T: DeserializeOwned>(path: &Path) -> Option<BTreeMap<String, T>> {
     if path.exists() { record::read(path) } else { Some(BTreeMap::new()) }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,8 +73,7 @@ pub async fn run(config: NetdConfig) -> Result<(), NetdError> {
     let records = Records::new(config.dir.clone());
     let (initial, mut predecessor) = match socket::connect(&config.dir).await {
         Ok(stream) => {
-            let taken =
-                timeout(HANDOVER_TIMEOUT, take_over(stream, &config.dir)).await.map_err(io::Error::from).flatten();
+            let taken = timeout(HANDOVER_TIMEOUT, take_over(stream)).await.map_err(io::Error::from).flatten();
             let (initial, stream) = taken.map_err(failed("take over from the running process in"))?;
             (initial, Some(stream))
         }
@@ -120,19 +119,9 @@ fn raise_file_limit() {
     }
 }
 
-async fn take_over(mut stream: UnixStream, dir: &Path) -> io::Result<(InitialState, UnixStream)> {
+async fn take_over(mut stream: UnixStream) -> io::Result<(InitialState, UnixStream)> {
     protocol::write(&mut stream, &Request::HandoverAll).await?;
-    let reply = match protocol::read(&mut stream).await? {
-        // An earlier version has no link to hand over, and closes the connection after an unknown request.
-        Reply::Refused { reason, .. } if reason.starts_with(protocol::NOT_UNDERSTOOD) => {
-            stream = socket::connect(dir).await?;
-            protocol::write(&mut stream, &Request::Handover).await?;
-            protocol::read(&mut stream).await?
-        }
-        reply => reply,
-    };
-    let (zones, sandboxes, open, tunnel) = match reply {
-        Reply::Handover { zones, sandboxes, open } => (zones, sandboxes, open, None),
+    let (zones, sandboxes, open, tunnel) = match protocol::read(&mut stream).await? {
         Reply::HandoverAll { zones, sandboxes, open, tunnel } => (zones, sandboxes, open, tunnel),
         Reply::Refused { reason, .. } => return Err(io::Error::other(reason)),
         _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is not a handover")),
@@ -189,7 +178,7 @@ async fn converse(mut stream: UnixStream, server: &mpsc::Sender<Command>, gone: 
             request = protocol::read::<Request>(&mut stream) => match request {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    let reply = Reply::Refused { retry: false, reason: format!("{}: {error}", protocol::NOT_UNDERSTOOD) };
+                    let reply = Reply::Refused { retry: false, reason: format!("not understood: {error}") };
                     return protocol::write(&mut stream, &reply).await;
                 }
                 request => request?,
@@ -197,8 +186,8 @@ async fn converse(mut stream: UnixStream, server: &mpsc::Sender<Command>, gone: 
         };
         let reply = match request {
             Request::Watch => Reply::Process(std::process::id()),
-            Request::Handover => return hand_over(stream, server, false).await,
-            Request::HandoverAll => return hand_over(stream, server, true).await,
+            Request::Handover => Reply::Refused { retry: false, reason: "only everything is handed over".into() },
+            Request::HandoverAll => return hand_over(stream, server).await,
             Request::Finish => Reply::Refused { retry: false, reason: "there was no handover".into() },
             request @ (Request::PutSandbox(_)
             | Request::RemoveSandbox(_)
@@ -226,8 +215,8 @@ async fn ask<T>(server: &mpsc::Sender<Command>, command: impl FnOnce(oneshot::Se
     reply.await.ok()
 }
 
-async fn hand_over(mut stream: UnixStream, server: &mpsc::Sender<Command>, with_tunnel: bool) -> io::Result<()> {
-    let Some(Some(frozen)) = ask(server, |answer| Command::Freeze { with_tunnel, answer }).await else {
+async fn hand_over(mut stream: UnixStream, server: &mpsc::Sender<Command>) -> io::Result<()> {
+    let Some(Some(frozen)) = ask(server, |answer| Command::Freeze { answer }).await else {
         let reply = Reply::Refused { retry: true, reason: "another successor is taking over".into() };
         return protocol::write(&mut stream, &reply).await;
     };

@@ -1,6 +1,7 @@
 //! Messages on the control socket: frames with a length (4 bytes, big-endian), a format byte and a value in postcard.
 //!
-//! New kinds of requests are added at the end of the enum: an older process then refuses them and continues to serve.
+//! Variants are encoded by their position, and a process of any release must be able to hand over to this one. So new
+//! variants are added at the end, and unused ones stay.
 
 use std::io;
 
@@ -19,9 +20,6 @@ const FORMAT: u8 = 1;
 /// Longest frame in bytes; zones with a hundred thousand names fit.
 const MAX_FRAME: u32 = 64 << 20;
 
-/// Start of the refusal of a request that an older version does not know.
-pub const NOT_UNDERSTOOD: &str = "not understood";
-
 /// A request to the process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
@@ -35,13 +33,13 @@ pub enum Request {
     PutZones(ZoneSnapshot),
     /// Lists the served sandboxes.
     Sandboxes,
-    /// Hands over everything except the WireGuard link to the sender, its successor.
+    /// Unused.
     Handover,
     /// The successor serves: the process ends.
     Finish,
     /// Stops the process.
     Stop,
-    /// Creates or updates the WireGuard link.
+    /// The same as `PutTunnelWithKeepalive`.
     PutTunnel(Tunnel),
     /// Removes the WireGuard link.
     RemoveTunnel,
@@ -51,7 +49,7 @@ pub enum Request {
     HandoverAll,
     /// Changes some names.
     PatchZones(Update),
-    /// The same as `PutTunnel`. A process that sends no keepalives refuses it, and is then replaced.
+    /// Creates or updates the WireGuard link.
     PutTunnelWithKeepalive(Tunnel),
 }
 
@@ -64,7 +62,7 @@ pub enum Reply {
     /// The request was executed and has no result.
     Done,
     Sandboxes(Vec<Served>),
-    /// The state for a successor. The file descriptors of `open` follow, two per sandbox.
+    /// Unused.
     Handover {
         zones: ZoneSnapshot,
         sandboxes: Vec<Served>,

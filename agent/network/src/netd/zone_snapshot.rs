@@ -26,7 +26,7 @@ pub struct Revision {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ZoneSnapshot {
     pub zones: Zones,
-    /// `None` from older clients.
+    /// `None` in zones that were stored or handed over without one.
     pub revision: Option<Revision>,
 }
 

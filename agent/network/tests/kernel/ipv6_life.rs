@@ -7,7 +7,6 @@ use std::net::{Ipv6Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use ipnet::Ipv6Net;
 use skep_network::{BridgeAttachment, BridgeSpec, BridgeSpec6, HostPort, SandboxId, SandboxSpec};
 use skep_proto::model::TaskId;
 use skep_proto::model::service::Protocol;
@@ -66,28 +65,6 @@ async fn ipv6_connections_survive_a_restart_and_an_older_sandbox_gets_its_twin_a
     assert_eq!(w.nodes[0].network.sandboxes().await, before);
     w.apply().await;
     assert!(held.iter_mut().all(goes_on));
-    drop(held);
-
-    // A sandbox from an earlier release: its task link and its record have no IPv6 part.
-    let inside = format!("nsenter --net={}", b.netns.display());
-    let node = format!("nsenter --net={}", w.nodes[1].netns.display());
-    let link = b.links.iter().find(|link| link.mac != b.links[0].mac).unwrap();
-    run(&format!("{inside} sh -c 'echo 1 >/proc/sys/net/ipv6/conf/{}/disable_ipv6'", link.name));
-    run(&format!("{node} sh -c 'echo 1 >/proc/sys/net/ipv6/conf/skep-t0/disable_ipv6'"));
-    type Link = (Option<Ipv6Net>, Option<Ipv6Addr>);
-    let part: (Vec<Option<Ipv6Net>>, Vec<Option<Ipv6Addr>>, Vec<Link>) =
-        (vec![b.links[0].address6], Vec::new(), b.links.iter().map(|link| (link.address6, link.gateway6)).collect());
-    // Followed by port ranges, links, options of links, two extras and the mark of a relay, of which it has none.
-    let part = postcard::to_vec(&(part, [0_u8; 6])).unwrap();
-    let path = w.nodes[1].config.sandbox_dir().join(format!("{}.record", TaskId(2)));
-    let mut record = std::fs::read(&path).unwrap();
-    assert!(record.ends_with(&part));
-    record.truncate(record.len() - part.len());
-    std::fs::write(&path, &record).unwrap();
-    w.restart(1);
-    w.apply().await;
-    let mut stream = hold_tcp(&w.hub(), 40003, node6(1), 8080).unwrap();
-    assert!(goes_on(&mut stream));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

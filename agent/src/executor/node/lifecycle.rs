@@ -122,7 +122,7 @@ impl NodeExecutor {
         }
     }
 
-    /// Containers of earlier releases were created without one.
+    /// The stored record of a container may lack one.
     pub(super) fn adopt_identity(&self, unit: &TaskUnit) {
         let (containers, id) = (&self.runner.containers, unit.container_id(0));
         if unit.task.desired <= TaskState::Running

@@ -152,7 +152,7 @@ impl State {
 }
 
 /// A task link. With `ipv6` it also has the IPv6 twins of its addresses.
-pub(crate) fn task_link(name: String, address: Ipv4Addr, gateway: Ipv4Addr, ipv6: bool) -> SandboxLink {
+fn task_link(name: String, address: Ipv4Addr, gateway: Ipv4Addr, ipv6: bool) -> SandboxLink {
     let address6 = ipv6.then(|| Ipv6Net::from(twin(address)));
     let gateway6 = ipv6.then(|| twin(gateway));
     let (kind, mac) = (LinkKind::Task, Mac::of(address));

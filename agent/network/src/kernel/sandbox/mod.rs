@@ -18,7 +18,6 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use skep_io::backoff::Backoff;
 use skep_proto::model::NetworkId;
 
-use self::links::task_link;
 use super::Inner;
 use super::node::shared::refused_link;
 use super::node::{MAIN_TABLE, index_of, redirect_to_loopback, sysctl};
@@ -262,22 +261,6 @@ pub fn set_default_routes(netns: &Netns, record: &Record) -> Result<(), NetworkE
         requests.replace_route(everywhere, via, MAIN_TABLE);
     }
     inside.send(&requests).step("set the way out of a sandbox")
-}
-
-/// Adds IPv6 twin addresses to a task link that an older release created; returns whether it did.
-pub fn complete_task_link(inner: &Inner, netns: &Netns, record: &mut Record) -> Result<bool, NetworkError> {
-    let ipv6 = inner.state().ipv6;
-    let link = record.links.iter_mut().find(|link| link.kind == LinkKind::Task && link.address6.is_none() && ipv6);
-    let Some((link, gateway)) = link.and_then(|link| link.gateway.map(|gateway| (link, gateway))) else {
-        return Ok(false);
-    };
-    *link = task_link(link.name.clone(), link.address.addr(), gateway, true);
-    let link = link.clone();
-    let mut node = Rtnl::open(&inner.netns).step("open rtnetlink")?;
-    set_up_task_link(inner, &mut node, record, &link)?;
-    set_up_inside(netns, record, std::slice::from_ref(&link))?;
-    set_default_routes(netns, record)?;
-    Ok(true)
 }
 
 fn make_link(

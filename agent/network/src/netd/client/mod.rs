@@ -4,7 +4,8 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,6 +144,18 @@ impl Client {
         }
     }
 
+    /// Replaces the process if it runs another file than the configured program, as it does after an upgrade.
+    ///
+    /// # Errors
+    /// As [`Self::replace`].
+    pub async fn replace_if_outdated(&self) -> Result<(), NetdError> {
+        if !runs(self.process_id().await?, &self.shared.config.exe) {
+            tracing::info!("skep net runs another program and is replaced");
+            self.replace().await?;
+        }
+        Ok(())
+    }
+
     /// Stops the process and does not start it again. Its records stay.
     pub async fn stop(&self) -> Result<(), NetdError> {
         self.supervising.cancel();
@@ -184,13 +197,7 @@ impl NetdClient for Client {
 #[async_trait::async_trait]
 impl Tunnels for Client {
     async fn put_tunnel(&self, tunnel: Tunnel) -> io::Result<TunnelStatus> {
-        let reply = self.shared.call(&Request::PutTunnelWithKeepalive(tunnel.clone())).await;
-        let status = if is_not_understood(&reply) {
-            self.replace_older().await;
-            self.of_tunnel(Request::PutTunnel(tunnel)).await?
-        } else {
-            self.tunnel_status(reply)?
-        };
+        let status = self.of_tunnel(Request::PutTunnelWithKeepalive(tunnel)).await?;
         status.ok_or_else(|| io::Error::other("the process did not report a WireGuard link"))
     }
 
@@ -204,20 +211,9 @@ impl Tunnels for Client {
 }
 
 impl Client {
-    /// Sends a request about the WireGuard link. A process of an earlier version does not know such requests and is
-    /// replaced.
+    /// Sends a request about the WireGuard link.
     async fn of_tunnel(&self, request: Request) -> io::Result<Option<TunnelStatus>> {
-        let mut reply = self.shared.call(&request).await;
-        if is_not_understood(&reply) {
-            tracing::info!("skep net is an earlier version and is replaced");
-            self.replace().await.map_err(io::Error::other)?;
-            reply = self.shared.call(&request).await;
-        }
-        self.tunnel_status(reply)
-    }
-
-    fn tunnel_status(&self, reply: Result<Reply, NetdError>) -> io::Result<Option<TunnelStatus>> {
-        match reply {
+        match self.shared.call(&request).await {
             Err(NetdError::Refused { reason }) => Err(io::Error::new(io::ErrorKind::Unsupported, reason)),
             Err(error) => Err(io::Error::other(error)),
             Ok(Reply::Tunnel(status)) => Ok(status),
@@ -226,8 +222,9 @@ impl Client {
     }
 }
 
-fn is_not_understood(reply: &Result<Reply, NetdError>) -> bool {
-    matches!(reply, Err(NetdError::Refused { reason }) if reason.starts_with(protocol::NOT_UNDERSTOOD))
+fn runs(process: u32, program: &Path) -> bool {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    identity(Path::new(&format!("/proc/{process}/exe"))).is_some_and(|running| Some(running) == identity(program))
 }
 
 impl Shared {
@@ -353,4 +350,13 @@ impl Shared {
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_runs_only_the_file_that_it_was_started_from() {
+        assert!(runs(std::process::id(), &std::env::current_exe().unwrap()));
+        assert!(!runs(std::process::id(), Path::new("/bin/sh")));
+        assert!(!runs(0, Path::new("/nonexistent")));
+    }
+}

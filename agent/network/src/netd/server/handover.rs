@@ -21,16 +21,13 @@ pub struct Frozen {
 }
 
 impl NetdServer {
-    pub(super) fn freeze(&mut self, with_tunnel: bool) -> io::Result<Frozen> {
+    pub(super) fn freeze(&mut self) -> io::Result<Frozen> {
         let retained = self.tunnel.hand_over()?;
         let open: Vec<(&SandboxId, &Open)> =
             self.sandboxes.iter().filter_map(|(id, entry)| Some((id, entry.open.as_ref()?))).collect();
         let (zones, sandboxes) = (self.snapshot(), self.served());
         let sockets = open.iter().flat_map(|(_, open)| open.server.fds()).collect();
         let open = open.iter().map(|(id, _)| (*id).clone()).collect();
-        if !with_tunnel {
-            return Ok(Frozen { reply: Reply::Handover { zones, sandboxes, open }, sockets, device: Vec::new() });
-        }
         let mut device = Vec::new();
         let tunnel = self.tunnel.hand_over()?.map(|handover| {
             let state = handover.device.map(|device_handover| {

@@ -47,8 +47,6 @@ pub enum Command {
     Ask(Request, oneshot::Sender<Reply>),
     /// Returns the complete state for a successor. Further changes are refused.
     Freeze {
-        /// Whether the successor also takes over the WireGuard link.
-        with_tunnel: bool,
         /// Receives `None` when another successor is taking over.
         answer: oneshot::Sender<Option<Frozen>>,
     },
@@ -194,8 +192,8 @@ impl NetdServer {
                 let reply = self.ask(request).await;
                 let _ = answer.send(reply);
             }
-            Command::Freeze { with_tunnel, answer } => {
-                let frozen = (!self.frozen).then(|| self.freeze(with_tunnel)).and_then(|frozen| {
+            Command::Freeze { answer } => {
+                let frozen = (!self.frozen).then(|| self.freeze()).and_then(|frozen| {
                     frozen.inspect_err(|error| tracing::warn!(%error, "cannot hand the WireGuard link over")).ok()
                 });
                 let is_frozen = frozen.is_some();

@@ -154,8 +154,8 @@ async fn changes_before_and_after_a_failed_handover_are_on_disk() {
     assert_eq!(server.ask(Request::PutZones(zones())).await, Reply::Done);
     assert_eq!(server.ask(update(1, 2, "a")).await, Reply::Done);
     let (answer, frozen) = oneshot::channel();
-    server.execute(Command::Freeze { with_tunnel: false, answer }).await;
-    let Reply::Handover { zones, .. } = frozen.await.unwrap().unwrap().reply else { panic!() };
+    server.execute(Command::Freeze { answer }).await;
+    let Reply::HandoverAll { zones, .. } = frozen.await.unwrap().unwrap().reply else { panic!() };
     assert_eq!(zones, server.snapshot());
     // The successor starts its own journal and dies.
     fs::remove_file(folder.path().join("zones.journal")).unwrap();
@@ -170,11 +170,11 @@ async fn changes_are_refused_during_a_handover_and_accepted_after_it_failed() {
     let folder = tempfile::tempdir().unwrap();
     let mut server = start(folder.path(), InitialState::default()).await;
     let (answer, frozen) = oneshot::channel();
-    server.execute(Command::Freeze { with_tunnel: true, answer }).await;
+    server.execute(Command::Freeze { answer }).await;
     assert!(frozen.await.unwrap().is_some());
     assert!(matches!(server.ask(Request::PutZones(zones())).await, Reply::Refused { retry: true, .. }));
     let (answer, second) = oneshot::channel();
-    server.execute(Command::Freeze { with_tunnel: true, answer }).await;
+    server.execute(Command::Freeze { answer }).await;
     assert!(second.await.unwrap().is_none());
     server.execute(Command::Thaw).await;
     assert_eq!(server.ask(Request::PutZones(zones())).await, Reply::Done);

@@ -48,7 +48,7 @@ impl Pods {
 }
 
 fn add_names(namespace: &Resolved, service: &KubeService, names: &mut Vec<Name>) {
-    // Pods of an earlier release are only on their namespace's network, whose zone then answers.
+    // Pods with Docker's defaults are only on their namespace's network, whose zone then answers.
     if namespace.selected(service).any(|pod| pod.address.is_none() && !pod.addresses.is_empty()) {
         return;
     }

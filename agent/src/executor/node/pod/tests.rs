@@ -99,7 +99,7 @@ fn each_container_of_a_pod_has_its_own_state_and_readiness() {
     assert_eq!((pod.phase, flags), (TaskPhase::Unready, vec![(true, true), (true, false), (false, false)]));
     assert!(matches!(pod.containers[1].state, Some(State::Running { .. })));
     assert!(matches!(pod.containers[2].state, Some(State::Ended { run: ContainerRun { exit_code: 0, .. } })));
-    assert_eq!(pod.to_string(), "not ready", "an earlier manager takes each listed end for a restart");
+    assert_eq!(pod.to_string(), "not ready");
     let pod = status::of(&members(&[(Main, created()), (Init, runs())]), RestartCondition::Any, |_| None);
     assert_eq!((pod.phase, pod.containers[0].state), (TaskPhase::Initializing, Some(State::Waiting)));
 }

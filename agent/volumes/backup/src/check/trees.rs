@@ -59,7 +59,7 @@ impl<'a> TreeCheck<'a> {
         Ok(())
     }
 
-    /// Takes the marks off the packs that the backups need: restic and earlier releases do not read marked packs.
+    /// Takes the marks off the packs that the backups need: restic does not read marked packs.
     pub fn unmark(self) -> Result<(), Error> {
         IndexFile::write_all(self.session, self.index.entries(&self.marked), &Notes::default())
     }

@@ -8,7 +8,7 @@ use super::{Id, PACK_SIZE, TREE_PACK_SIZE};
 const DEGREE: u32 = 53;
 
 /// A new configuration. skep cuts chunks in another way, but restic checks the polynomial. The sizes of packs are for
-/// earlier releases, which prune with rustic_core.
+/// rustic, which reads them when it prunes.
 pub fn new_config() -> Vec<u8> {
     let candidates = std::iter::repeat_with(|| rand::random::<u64>() >> (64 - DEGREE) | 1 << DEGREE | 1);
     let polynomial = candidates.into_iter().find(|candidate| is_irreducible(*candidate)).unwrap_or_default();

@@ -33,7 +33,7 @@ pub struct IndexFile {
     pub notes: Notes,
 }
 
-/// Our extension. Other programs and earlier releases ignore it, and drop it when they rewrite the file.
+/// Our extension. Other programs ignore it, and drop it when they rewrite the file.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Notes {

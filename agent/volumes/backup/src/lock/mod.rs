@@ -97,9 +97,6 @@ impl<'a> Lock<'a> {
     /// Fails if another lock conflicts. Returns whether the store lists this one, so that others see it.
     pub fn check_others(&self) -> Result<bool, Error> {
         let session = self.session;
-        if !session.store.has_locks() {
-            return Ok(false);
-        }
         let own = self.own.read().unwrap_or_else(PoisonError::into_inner);
         let (others, store_time) = self.list_others(*own)?;
         // restic takes an empty file for an upload that broke off.
@@ -131,16 +128,14 @@ impl<'a> Lock<'a> {
 
     fn acquire(session: &'a Session<'a>, purpose: Purpose) -> Result<Self, Error> {
         let mut lock = Self { session, purpose, own: RwLock::default() };
-        if session.store.has_locks() {
-            lock.own = RwLock::new(match (lock.write_first(), purpose) {
-                (Ok(written), _) => written,
-                // Reading needs no right to write, and a full store gets room only by deleting.
-                (Err(_), Purpose::Restore | Purpose::Verify) | (Err(Error::Full { .. }), Purpose::Delete) => None,
-                // A policy may name the folders that earlier releases wrote to.
-                (Err(Error::Denied { .. }), Purpose::Save) => None,
-                (Err(error), Purpose::Save | Purpose::Delete) => return Err(error),
-            });
-        }
+        lock.own = RwLock::new(match (lock.write_first(), purpose) {
+            (Ok(written), _) => written,
+            // Reading needs no right to write, and a full store gets room only by deleting.
+            (Err(_), Purpose::Restore | Purpose::Verify) | (Err(Error::Full { .. }), Purpose::Delete) => None,
+            // A bucket's policy may list all folders but that of the locks.
+            (Err(Error::Denied { .. }), Purpose::Save) => None,
+            (Err(error), Purpose::Save | Purpose::Delete) => return Err(error),
+        });
         if purpose != Purpose::Restore {
             lock.check_others()?;
         }

@@ -73,7 +73,7 @@ impl<'a> ContentReader<'a> {
     fn cut(&mut self, min: usize, uploader: &mut Uploader<'_>, blobs: &mut Vec<Id>) -> Result<(), Error> {
         let mut rest = &self.pending[..];
         while rest.len() >= min {
-            // The prune of earlier releases ignores the kind of a blob: of an equal chunk and tree, it deletes one.
+            // The prune of rustic ignores the kind of a blob: of an equal chunk and tree, it deletes one.
             let length = if rest.starts_with(TREE_START) { 1 } else { self.chunker.cut(rest) };
             blobs.push(uploader.add_data(&rest[..length])?);
             rest = &rest[length..];

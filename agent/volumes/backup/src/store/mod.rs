@@ -31,10 +31,6 @@ pub trait Store: Send + Sync {
     fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error>;
     /// Succeeds if the file does not exist.
     fn remove(&self, name: Name) -> Result<(), Error>;
-    /// Whether it knows [`Kind::Lock`]. A node of release 0.4.0 that serves a folder does not.
-    fn has_locks(&self) -> bool {
-        true
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

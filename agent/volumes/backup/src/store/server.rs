@@ -24,8 +24,7 @@ pub fn serve(root: &Path, allowed: &dyn Fn(&str) -> bool, stream: &mut (impl Rea
         wire::send(stream, &Response::Failed(reason.clone()), &[])?;
         return Err(Error::Refused { reason });
     }
-    let content: &[u8] = if hello.extended { &[1] } else { &[] };
-    wire::send(stream, &Response::Done(content.len() as u64), content)?;
+    wire::send(stream, &Response::Done(1), &[1])?;
     let (folder, mut locks) = (Folder::new(root.join(&hello.repository)), BTreeSet::new());
     let mut answer_all = || {
         while let Some(request) = wire::receive(stream)? {
@@ -34,7 +33,7 @@ pub fn serve(root: &Path, allowed: &dyn Fn(&str) -> bool, stream: &mut (impl Rea
                 Request::Remove(name) => _ = locks.remove(&name),
                 Request::Put { .. } | Request::Get { .. } | Request::List(_) => {}
             }
-            answer(&folder, request, hello.extended, stream)?;
+            answer(&folder, request, stream)?;
         }
         Ok(())
     };
@@ -56,7 +55,7 @@ fn admit(hello: &Hello, allowed: &dyn Fn(&str) -> bool) -> Result<(), String> {
 }
 
 /// A failure of the disk is sent to the client. Only a failure of the stream is returned.
-fn answer(folder: &Folder, request: Request, is_extended: bool, stream: &mut (impl Read + Write)) -> Result<(), Error> {
+fn answer(folder: &Folder, request: Request, stream: &mut (impl Read + Write)) -> Result<(), Error> {
     let result = match request {
         Request::Get { name, range } => match folder.reader(name, range) {
             Ok(Some(reader)) => {
@@ -76,12 +75,12 @@ fn answer(folder: &Folder, request: Request, is_extended: bool, stream: &mut (im
             copy(content, &mut io::sink(), rest).map_err(wire::broken)?;
             written.map(|()| Vec::new())
         }
-        Request::List(kind) => folder.list(kind).map(|files| wire::encode_list(&files, is_extended)),
+        Request::List(kind) => folder.list(kind).map(|files| wire::encode_list(&files)),
         Request::Remove(name) => folder.remove(name).map(|()| Vec::new()),
     };
     match result {
         Ok(content) => wire::send(stream, &Response::Done(content.len() as u64), &content),
-        Err(Error::Full { path }) if is_extended => wire::send(stream, &Response::Full(path), &[]),
+        Err(Error::Full { path }) => wire::send(stream, &Response::Full(path), &[]),
         Err(error) => wire::send(stream, &Response::Failed(error.to_string()), &[]),
     }
 }

@@ -18,7 +18,6 @@ use crate::error::printable;
 pub struct Socket {
     /// After a failure the stream may be within a message, so the error takes its place.
     stream: Mutex<Result<UnixStream, Error>>,
-    is_extended: bool,
 }
 
 impl Socket {
@@ -27,8 +26,8 @@ impl Socket {
         stream.set_read_timeout(Some(request_timeout)).map_err(wire::broken)?;
         stream.set_write_timeout(Some(request_timeout)).map_err(wire::broken)?;
         let hello = Hello { format: FORMAT, repository: repository.into(), extended: true };
-        let is_extended = exchange(&mut stream, &hello, &[])?.is_some_and(|content| !content.is_empty());
-        Ok(Self { stream: Mutex::new(Ok(stream)), is_extended })
+        exchange(&mut stream, &hello, &[])?;
+        Ok(Self { stream: Mutex::new(Ok(stream)) })
     }
 
     fn call(&self, request: &impl Serialize, content: &[u8]) -> Result<Option<Bytes>, Error> {
@@ -57,16 +56,12 @@ impl Store for Socket {
     }
 
     fn list(&self, kind: Kind) -> Result<Vec<Listed>, Error> {
-        let list = self.call(&Request::List(kind), &[])?.and_then(|list| wire::decode_list(&list, self.is_extended));
+        let list = self.call(&Request::List(kind), &[])?.and_then(|list| wire::decode_list(&list));
         list.ok_or_else(|| wire::invalid("a list cannot be decoded"))
     }
 
     fn remove(&self, name: Name) -> Result<(), Error> {
         self.call(&Request::Remove(name), &[]).map(drop)
-    }
-
-    fn has_locks(&self) -> bool {
-        self.is_extended
     }
 }
 

@@ -20,7 +20,7 @@ pub struct Hello {
     pub format: u32,
     #[serde(default)]
     pub repository: String,
-    /// Asks for locks, times in lists and [`Response::Full`]. A server that has them answers with one byte of content.
+    /// Always true: a server of 0.6.0 has locks, times in lists and [`Response::Full`] only if it is asked for them.
     #[serde(default)]
     pub extended: bool,
 }
@@ -65,27 +65,25 @@ pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> Result<Option<T>,
     serde_json::from_slice(&json).map(Some).map_err(|_| invalid("a frame cannot be decoded"))
 }
 
-pub fn encode_list(files: &[Listed], is_extended: bool) -> Vec<u8> {
+pub fn encode_list(files: &[Listed]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for file in files {
         bytes.extend(file.id.0);
         bytes.extend(file.size.to_le_bytes());
-        if is_extended {
-            bytes.extend(file.written_at.as_millisecond().to_le_bytes());
-        }
+        bytes.extend(file.written_at.as_millisecond().to_le_bytes());
     }
     bytes
 }
 
-pub fn decode_list(bytes: &[u8], is_extended: bool) -> Option<Vec<Listed>> {
+pub fn decode_list(bytes: &[u8]) -> Option<Vec<Listed>> {
     let file = |bytes: &[u8]| {
         let (id, rest) = bytes.split_first_chunk()?;
         let (size, rest) = rest.split_first_chunk()?;
-        let milliseconds = if is_extended { i64::from_le_bytes(*rest.first_chunk()?) } else { 0 };
+        let milliseconds = i64::from_le_bytes(*rest.first_chunk()?);
         let written_at = jiff::Timestamp::from_millisecond(milliseconds).ok()?;
         Some(Listed { id: Id(*id), size: u64::from_le_bytes(*size), written_at })
     };
-    bytes.chunks(if is_extended { 48 } else { 40 }).map(file).collect()
+    bytes.chunks(48).map(file).collect()
 }
 
 pub fn broken(error: impl Into<io::Error>) -> Error {

@@ -19,7 +19,6 @@ pub struct Bucket {
     times_listed: Arc<dyn Fn(Name) -> usize + Send + Sync>,
     /// A listing lacks the changes of so many last requests.
     pub lag: u64,
-    pub has_locks: bool,
     /// Of the client's clock.
     pub skew: SignedDuration,
 }
@@ -49,15 +48,7 @@ pub type Content = BTreeMap<String, Vec<u8>>;
 impl Bucket {
     pub fn new() -> Self {
         let (world, state, skew) = (Arc::new(World::new()), Arc::default(), SignedDuration::ZERO);
-        let this = Self {
-            world,
-            state,
-            before: Arc::new(|_| Ok(())),
-            times_listed: Arc::new(|_| 1),
-            lag: 0,
-            has_locks: true,
-            skew,
-        };
+        let this = Self { world, state, before: Arc::new(|_| Ok(())), times_listed: Arc::new(|_| 1), lag: 0, skew };
         this.session().create().unwrap();
         this
     }
@@ -87,10 +78,6 @@ impl Bucket {
     /// A client whose listings have each file so many times.
     pub fn listing(&self, times: impl Fn(Name) -> usize + Send + Sync + 'static) -> Self {
         Self { times_listed: Arc::new(times), ..self.clone() }
-    }
-
-    pub fn without_locks(&self) -> Self {
-        Self { has_locks: false, ..self.clone() }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -200,9 +187,5 @@ impl Store for Bucket {
             state.history.get_mut(&name).unwrap().1.end = state.requests;
         }
         Ok(())
-    }
-
-    fn has_locks(&self) -> bool {
-        self.has_locks
     }
 }

@@ -88,9 +88,9 @@ fn a_backup_is_read_back_after_its_prune() {
 }
 
 #[test]
-fn a_backup_and_a_removal_without_locks_leave_no_needed_pack_marked() {
+fn a_backup_and_a_removal_that_see_no_locks_leave_no_needed_pack_marked() {
     for is_backup_last in [true, false] {
-        let bucket = Bucket::new().without_locks();
+        let bucket = Bucket::new().listing(|name| usize::from(name.kind != Kind::Lock));
         let remove = Job::Remove(removal(&saved(bucket.save(1, 1, "all"))));
         if is_backup_last {
             saved(

@@ -110,7 +110,6 @@ impl Trial {
             if rng.random_bool(0.15) && omitted.insert(name) { 0 } else { rng.random_range(1..3) }
         });
         client.lag = *[0, 0, 3, 30].choose(&mut self.rng).unwrap();
-        client.has_locks = self.all_nodes_lock || self.rng.random_bool(0.3);
         client.skew = SignedDuration::from_mins(self.rng.random_range(-14..15));
         client
     }

@@ -27,7 +27,7 @@ impl Write for Sent<'_> {
 
 fn upload(format: u32, repository: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
-    wire::send(&mut bytes, &Hello { format, repository: repository.into(), extended: false }, &[]).unwrap();
+    wire::send(&mut bytes, &Hello { format, repository: repository.into(), extended: true }, &[]).unwrap();
     wire::send(&mut bytes, &Request::Put { name: Name::CONFIG, length: 4 }, b"abcd").unwrap();
     bytes
 }
@@ -71,29 +71,6 @@ fn the_locks_of_a_connection_end_with_it() {
         .unwrap();
     serve(folder.path(), &|_| true, &mut Sent(&bytes)).unwrap();
     assert_eq!(fs::read_dir(folder.path().join("a/locks")).unwrap().count(), 0);
-}
-
-#[test]
-fn a_server_without_the_extension_is_sent_no_lock() {
-    let mut world = World::new().over_socket();
-    let (listener, socket) = (UnixListener::bind(world.at("old")).unwrap(), world.at("socket"));
-    world.repository.storage = Storage::Socket(world.at("old"));
-    std::thread::spawn(move || {
-        for mut client in listener.incoming().flatten() {
-            let mut server = std::os::unix::net::UnixStream::connect(&socket).unwrap();
-            let hello = Hello { extended: false, ..wire::receive(&mut client).unwrap().unwrap() };
-            wire::send(&mut server, &hello, &[]).unwrap();
-            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
-            std::thread::spawn(move || io::copy(&mut from, &mut to));
-            std::thread::spawn(move || {
-                io::copy(&mut client, &mut server).and(server.shutdown(std::net::Shutdown::Both))
-            });
-        }
-    });
-    let (first, second) = (world.save(1), world.save(2));
-    assert_eq!(world.run(Job::Remove(removal(&first))), Ok(Outcome::Done));
-    assert_eq!(world.run(LIST), Ok(listed(vec![second])));
-    assert!(!world.at("target").join(PATH).join("locks").exists());
 }
 
 proptest! {

@@ -23,9 +23,8 @@ fn a_bucket_over_its_quota_loses_old_unused_packs_until_it_takes_a_file() {
 
 #[test]
 fn the_data_goes_with_the_only_backup_if_all_nodes_lock() {
-    for (all_nodes_lock, has_locks, left) in [(true, true, [0, 0]), (false, true, [2, 1]), (true, false, [2, 1])] {
-        let mut bucket = Bucket::new();
-        bucket.has_locks = has_locks;
+    for (all_nodes_lock, left) in [(true, [0, 0]), (false, [2, 1])] {
+        let bucket = Bucket::new();
         bucket.run(Job::Remove(Removal { all_nodes_lock, ..removal(&saved(bucket.save(1, 1, "all"))) })).unwrap();
         assert_eq!([Kind::Pack, Kind::Index].map(|kind| bucket.names(kind).len()), left);
     }
