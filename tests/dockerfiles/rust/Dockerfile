@@ -1,4 +1,4 @@
-FROM rust:1.92 AS build
+FROM rust:1.100 AS build
 WORKDIR /app
 # The dependencies alone first, with an empty program.
 COPY Cargo.toml Cargo.lock ./

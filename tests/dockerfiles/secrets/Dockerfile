@@ -1,5 +1,5 @@
 # syntax=docker/dockerfile:1
-FROM node:22-alpine
+FROM node:26-alpine
 WORKDIR /app
 COPY package*.json ./
 RUN --mount=type=secret,id=npmrc,target=/root/.npmrc,required \

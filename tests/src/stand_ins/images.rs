@@ -71,12 +71,12 @@ const COUNTER: &[(&str, &str)] = &[
 ];
 /// Images that Dockerfiles start from to build programs.
 pub const BUILDERS: &[&str] = &[
-    "node:22-alpine",
+    "node:26-alpine",
     "python:3.13-slim",
     "golang:1.25",
     "maven:3-eclipse-temurin-21",
     "eclipse-temurin:21-jre",
-    "rust:1.92",
+    "rust:1.100",
     "composer:2",
     "alpine:3.22",
     "debian:13-slim",
