@@ -176,8 +176,35 @@ impl Lab {
 
     /// The first half of [`Self::restart_with`].
     pub fn stop(&mut self, nodes: &[&str]) {
+        self.end_daemons(nodes, host::terminate);
+    }
+
+    /// Ends daemons with SIGKILL.
+    pub fn kill_daemons(&mut self, nodes: &[&str]) {
+        self.end_daemons(nodes, host::kill);
+    }
+
+    /// Stops all daemons as `skep cluster upgrade` does: the managers first.
+    pub fn stop_all(&mut self) {
+        let nodes = self.nodes();
+        let (managers, workers): (Vec<&str>, Vec<&str>) =
+            nodes.iter().map(String::as_str).partition(|node| node.starts_with('m'));
+        self.stop(&managers);
+        self.stop(&workers);
+    }
+
+    /// Starts the daemons after [`Self::stop_all`]: the workers, and then all managers together.
+    pub fn start_all_with(&mut self, programs: &Programs) {
+        let nodes = self.nodes();
+        let workers: Vec<&str> = nodes.iter().map(String::as_str).filter(|node| node.starts_with('w')).collect();
+        self.start_with(programs, &workers);
+        self.lab(&["start"]).expect("the managers start");
+        self.refresh();
+    }
+
+    fn end_daemons(&mut self, nodes: &[&str], signal: fn(u64)) {
         let pids: Vec<u64> = nodes.iter().map(|node| self.pid(node)).collect();
-        pids.iter().for_each(|pid| host::terminate(*pid));
+        pids.iter().copied().for_each(signal);
         eventually("the daemons have ended", || {
             ensure!(pids.iter().all(|pid| !Path::new(&format!("/proc/{pid}")).exists()), "a daemon still runs");
             Ok(())

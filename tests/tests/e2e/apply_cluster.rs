@@ -1,4 +1,4 @@
-//! A release continues whatever happens to its client or its leader, and stacks are shared with earlier releases.
+//! A release continues whatever happens to its client or its leader, and stacks are shared with the previous release.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use skep_tests::images::load_busybox;
 use skep_tests::{Lab, Programs, eventually, host};
 
-use crate::earlier_release::{earlier_releases, leader, programs, wait_until_whole};
+use crate::earlier_release::{compatible_releases, leader, wait_until_whole};
 
 /// Services without tasks.
 const MANY: usize = 30;
@@ -137,10 +137,10 @@ pub fn a_service_that_the_cluster_would_refuse_stops_the_whole_apply(lab: &Lab) 
     assert!(error.contains("creating the service two_b: secret 'two_key' has an invalid target"), "{error}");
     assert_eq!((services(), user()), ("two_a\ntwo_old\n".into(), "one".into()));
     apply(&bad.replace("a/../b", "b")).unwrap();
-    for release in earlier_releases() {
+    for release in compatible_releases() {
         let client = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
-        let table = client.run(&programs(&release), &["stack", "history", "two"]).unwrap();
-        assert_eq!(table.lines().count(), 3, "earlier releases see both revisions: {table}");
+        let table = client.run(&release, &["stack", "history", "two"]).unwrap();
+        assert_eq!(table.lines().count(), 3, "the earlier client sees both revisions: {table}");
     }
 
     let plan = lab.skep("m1", "stack rollback --dry-run two").unwrap();
@@ -160,7 +160,7 @@ pub fn an_apply_that_another_one_replaces_while_it_waits_fails(lab: &Lab) {
     assert_eq!(states, ["applied", "superseded"]);
 }
 
-/// A stack with a config, applied by clients of any release.
+/// A stack with a config, applied by clients of two releases.
 struct Shop {
     dir: tempfile::TempDir,
     socket: String,
@@ -175,7 +175,6 @@ impl Shop {
     }
 
     fn apply(&self, client: &Programs, version: u8) -> Result<String, String> {
-        // The releases have different defaults for updates and restarts.
         let text = format!(
             "services: {{web: {{image: skep/whoami, environment: {{V: '{version}'}}, configs: [conf], secrets: [key], \
              deploy: {{replicas: 0, update_config: {{parallelism: 2}}, restart_policy: {{condition: any}}}}}}}}\n\
@@ -199,34 +198,29 @@ fn version(lab: &Lab) -> (Value, Value) {
 
 #[test]
 #[ignore = "needs root"]
-fn stacks_and_clients_of_earlier_releases_work_through_an_upgrade() {
-    earlier_releases().iter().for_each(|release| upgrade(release));
+fn stacks_and_clients_of_the_previous_release_work_through_an_upgrade() {
+    compatible_releases().into_iter().for_each(upgrade);
 }
 
-fn upgrade(release: &Path) {
-    let (old, new) = (programs(release), Programs::current());
+fn upgrade(old: Programs) {
+    let new = Programs::current();
     let mut lab = Lab::up_with(old.clone(), &std::env::temp_dir(), 2, 0, &[]);
     lab.tolerate_silence();
     let shop = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
     shop.apply(&old, 1).unwrap();
     shop.apply(&old, 2).unwrap();
 
-    // Managers carry out applies since 0.3.0, whose predecessors both call themselves 0.1.0. Until all managers do, the
-    // new client says what to do, and the earlier one works.
-    let is_refused = shop.run(&old, &["--version"]).unwrap().contains(" 0.1.0");
-    let new_client_says = |when_refused: &[&str]| {
-        eventually("the new client works, or says why not", || {
-            match shop.apply(&new, if is_refused { 3 } else { 2 }) {
-                Ok(said) => ensure!(!is_refused && said == "stack shop: no changes\n", "{said}"),
-                Err(error) => ensure!(is_refused && when_refused.iter().all(|part| error.contains(part)), "{error}"),
-            }
+    let new_client_finds_no_change = || {
+        eventually("the new client works", || {
+            let said = shop.apply(&new, 2).map_err(anyhow::Error::msg)?;
+            ensure!(said == "stack shop: no changes\n", "{said}");
             Ok(())
         });
     };
-    new_client_says(&["the daemon is of an earlier release", "upgrade all managers"]);
+    new_client_finds_no_change();
     lab.restart_with(&new, &["m1"]);
     wait_until_whole(&lab, "m1");
-    new_client_says(&["a manager runs an earlier release of skep (m2); nothing was changed"]);
+    new_client_finds_no_change();
     assert_eq!(shop.history(&new), "2 1");
     shop.apply(&old, 3).unwrap();
     lab.restart_with(&new, &["m2"]);
@@ -247,7 +241,6 @@ fn upgrade(release: &Path) {
     wait_until_whole(&lab, "m1");
     assert_eq!(shop.apply(&new, 5).unwrap(), "stack shop: no changes\n");
     assert_eq!(version(&lab), ("V=5".into(), "shop_conf-4".into()));
-    // After an apply by release 0.1.0, one without changes adds a revision too, which records the files of the services.
-    let history = shop.history(&new);
-    assert!(history == shop.history(&old) && history.ends_with("7 6 5 4 3 2 1"), "{history}");
+    assert_eq!(shop.history(&new), "7 6 5 4 3 2 1");
+    assert_eq!(shop.history(&old), "7 6 5 4 3 2 1");
 }

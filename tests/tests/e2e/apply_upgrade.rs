@@ -4,7 +4,7 @@ use anyhow::ensure;
 use skep_tests::images::load_busybox;
 use skep_tests::{Lab, Programs, eventually};
 
-use crate::earlier_release::{elect, leader, programs_of, wait_until_whole};
+use crate::earlier_release::{compatible_releases, elect, leader, wait_until_whole};
 
 const WORKS: &str = "exec httpd -f -p 80";
 const STARTS_LATE: &str = "sleep 15; exec httpd -f -p 80";
@@ -42,18 +42,10 @@ fn ends(lab: &Lab, manager: &str, state: &str, version: u8) {
 #[test]
 #[ignore = "needs root"]
 fn releases_end_in_the_middle_of_an_upgrade_from_the_earlier_release() {
-    release_during_upgrade("ae11aa4");
+    compatible_releases().into_iter().for_each(release_during_upgrade);
 }
 
-/// Its managers store a release in another form.
-#[test]
-#[ignore = "needs root"]
-fn releases_end_in_the_middle_of_an_upgrade_of_0_5_0() {
-    release_during_upgrade("092914c");
-}
-
-fn release_during_upgrade(commit: &str) {
-    let Some(old) = programs_of(commit) else { return };
+fn release_during_upgrade(old: Programs) {
     let (mut lab, new) = (Lab::up_with(old.clone(), &std::env::temp_dir(), 3, 1, &[]), Programs::current());
     lab.tolerate_silence();
     load_busybox(&lab);

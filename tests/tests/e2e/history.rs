@@ -7,9 +7,7 @@ use anyhow::ensure;
 use rustix::process::{Pid, Signal, kill_process};
 use skep_tests::images::load_busybox;
 use skep_tests::small_disk::SmallDisk;
-use skep_tests::{Lab, Programs, eventually};
-
-use crate::earlier_release::programs_of;
+use skep_tests::{Lab, eventually};
 
 /// Creates a service of the stack `shop` that runs a script once on a node.
 fn create(lab: &Lab, name: &str, node: &str, options: &str, script: &str) {
@@ -129,27 +127,4 @@ fn a_full_disk_loses_old_logs_and_no_service() {
     disk.free().unwrap();
     eventually("the manager answers", || lab.docker("m1", "service ps shop_web").map(drop));
     assert_eq!(lab.running("m1", "shop_web"), tasks);
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_node_of_0_3_0_is_named_and_gives_the_lines_of_its_tasks() {
-    let Some(release) = programs_of("189da18") else { return };
-    let mut lab = Lab::up_with(release, &std::env::temp_dir(), 1, 1, &[]);
-    lab.tolerate_silence();
-    load_busybox(&lab);
-    for node in ["m1", "w1"] {
-        create(&lab, &format!("shop_{node}"), node, "", &format!("echo noise; echo from {node}; exec sleep 600"));
-        until_shown(&lab, &format!("service logs --raw shop_{node}"), "from");
-    }
-    // The new client with the earlier manager.
-    lab.restart_with(&Programs::current(), &[]);
-    assert_eq!(lab.skep("m1", "service logs --raw shop_w1").unwrap(), "noise\nfrom w1\n");
-    lab.restart_with(&Programs::current(), &["m1"]);
-    eventually("both nodes give their lines", || {
-        let output = lab.skep_command("m1", "stack logs --raw --grep from shop").output()?;
-        let is_named = String::from_utf8_lossy(&output.stderr).contains("node w1 is missing or incomplete: its daemon");
-        ensure!(output.status.success() && is_named && output.stdout == b"from m1\nfrom w1\n", "{output:?}");
-        Ok(())
-    });
 }

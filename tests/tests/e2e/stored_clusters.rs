@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use skep_test_support::run;
 use skep_tests::chaos::converge::api;
-use skep_tests::{Lab, Programs, eventually, host};
+use skep_tests::{Lab, Programs, eventually};
 
-use crate::earlier_release::{programs_of, wait_for_copy, wait_until_whole};
+use crate::earlier_release::{processes, programs_of, wait_for_copy, wait_until_upgraded, wait_until_whole};
 
 /// All stored clusters have the same folder. Under nextest a test group does what this lock does under `cargo test`.
 static FOLDER: Mutex<()> = Mutex::new(());
@@ -42,8 +42,38 @@ fn each_opens_whole() {
 
 #[test]
 #[ignore = "needs root"]
-fn that_of_0_5_0_opens_whole() {
-    open("0.5.0");
+fn that_of_0_1_0_is_applied_rolled_back_and_restored() {
+    open_and_use("0.1.0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_2_0_is_applied_rolled_back_and_restored() {
+    open_and_use("0.2.0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_3_0_is_applied_rolled_back_and_restored() {
+    open_and_use("0.3.0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_4_0_is_applied_rolled_back_and_restored() {
+    open_and_use("0.4.0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_5_0_is_applied_rolled_back_and_restored() {
+    open_and_use("0.5.0");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn that_of_0_6_0_is_applied_rolled_back_and_restored() {
+    open_and_use("0.6.0");
 }
 
 #[test]
@@ -83,67 +113,122 @@ fn position(version: &str) -> usize {
     RELEASES.iter().position(|(known, _)| *known == version).unwrap()
 }
 
+fn open_and_use(version: &str) {
+    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let lab = boot(version, Programs::current());
+    use_stacks(&lab, version, &Programs::current());
+}
+
 fn upgrade(version: &str, commit: &str) {
     let Some(release) = programs_of(commit) else { return };
     let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let new = Programs::current();
     let mut lab = boot(version, release.clone());
-    let processes = |lab: &Lab| -> Vec<_> {
-        check(lab, version);
-        eventually("every service has all its tasks", || {
-            let listed = lab.docker("m1", "service ls --filter mode=replicated --format '{{.Name}} {{.Replicas}}'")?;
-            let is_complete = |line: &str| match line.split([' ', '/']).collect::<Vec<_>>()[..] {
-                ["mail_idle" | "mail_migrate", ..] => true,
-                [_, running, wanted] => running == wanted,
-                _ => false,
-            };
-            ensure!(listed.lines().all(is_complete), "{listed}");
-            Ok(())
-        });
-        lab.nodes().iter().map(|node| host::pids_of(&lab.cgroup(), node)).collect()
-    };
-    let before = processes(&lab);
-    for node in ["m1", "w1", "m2", "m3"] {
-        lab.restart_with(&Programs::current(), &[node]);
-        wait_until_whole(&lab, "m1");
+    let before = settled_processes(&lab, version);
+    let is_compatible = position(version) >= position("0.6.0");
+    if is_compatible {
+        for node in ["m1", "w1", "m2", "m3"] {
+            lab.restart_with(&new, &[node]);
+            wait_until_whole(&lab, "m1");
+        }
+    } else {
+        lab.stop_all();
+        lab.start_all_with(&new);
     }
-    assert_eq!(processes(&lab), before);
+    wait_until_upgraded(&lab);
+    let after = use_stacks(&lab, version, if is_compatible { &release } else { &new });
+    assert_eq!(after, before);
+}
 
-    eventually("every node has reported its release", || {
-        let versions = lab.docker("m1", "node ls --format {{.EngineVersion}}")?;
-        ensure!(!versions.contains(version), "{versions}");
+/// Checks what the cluster holds, and returns the processes of its containers once all tasks run.
+fn settled_processes(lab: &Lab, version: &str) -> Vec<Vec<u64>> {
+    check(lab, version);
+    eventually("every service has all its tasks", || {
+        let listed = lab.docker("m1", "service ls --filter mode=replicated --format '{{.Name}} {{.Replicas}}'")?;
+        let is_complete = |line: &str| match line.split([' ', '/']).collect::<Vec<_>>()[..] {
+            ["mail_idle" | "mail_migrate", ..] => true,
+            [_, running, wanted] => running == wanted,
+            _ => false,
+        };
+        ensure!(listed.lines().all(is_complete), "{listed}");
         Ok(())
     });
+    processes(lab)
+}
 
-    // The same file from another checkout: its storage is recorded where it is.
+/// Applies the unchanged files, and then rolls back and restores. Returns the processes that the applies have left
+/// alone. `client` makes one of the later applies.
+fn use_stacks(lab: &Lab, version: &str, client: &Programs) -> Vec<Vec<u64>> {
+    let has = |release| position(version) >= position(release);
+    let blog = "/var/tmp/skep-released/blog";
+    let before = settled_processes(lab, version);
+    if has("0.3.0") {
+        applies_the_site_from_another_checkout(lab);
+    } else {
+        applies_the_export(lab);
+    }
+    if has("0.4.0") {
+        lab.skep("m1", &["apply", "--stack", "blog", blog]).unwrap();
+    }
+    assert_eq!(processes(lab), before);
+
+    if has("0.4.0") {
+        let configuration = |text| shows(lab, "service exec blog_app cat /conf/app.ini", text);
+        lab.skep("m1", "stack rollback --wait=ready blog 1").unwrap();
+        configuration("first");
+        run(&format!("'{}' -H unix://{} apply -d --stack blog {blog}", client.skep.display(), lab.socket("m1")));
+        configuration("second");
+    } else {
+        rolls_back_the_first_stack(lab);
+    }
+    if has("0.5.0") {
+        applies_and_restores_the_protected_stack(lab);
+    } else if has("0.3.0") {
+        restores_the_volume(lab);
+    }
+    if has("0.6.0") {
+        applies_the_environments(lab);
+    }
+    before
+}
+
+/// The file of `st` was not kept.
+fn applies_the_export(lab: &Lab) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("compose.yaml");
+    std::fs::write(&file, lab.skep("m1", "stack export st").unwrap()).unwrap();
+    lab.skep("m1", &["apply", "--stack", "st", "-f", file.to_str().unwrap()]).unwrap();
+}
+
+fn rolls_back_the_first_stack(lab: &Lab) {
+    let configs = || {
+        let mut app = lab.inspect("m1", "service", "st_app").unwrap();
+        app["Spec"]["TaskTemplate"]["ContainerSpec"]["Configs"].take()
+    };
+    let second = configs();
+    lab.skep("m1", "stack rollback --wait=ready st 1").unwrap();
+    assert_ne!(configs(), second);
+    lab.wait_for_running("m1", "st_app", 2);
+}
+
+/// Its storage is recorded where it is.
+fn applies_the_site_from_another_checkout(lab: &Lab) {
     let checkout = tempfile::tempdir().unwrap();
     std::fs::copy("/var/tmp/skep-released/site/compose.yaml", checkout.path().join("compose.yaml")).unwrap();
     lab.skep("m1", &["apply", "--stack", "site", checkout.path().to_str().unwrap()]).unwrap();
-    assert_eq!(processes(&lab), before);
     // Docker's CLI drops the fields that it does not know.
-    let notes = api(&lab, "m1").get("/services/site_notes").unwrap();
+    let notes = api(lab, "m1").get("/services/site_notes").unwrap();
     // The release may have started it on any node.
     let task = lab.running("m1", "site_notes").remove(0);
     let node = lab.inspect("m1", "node", task.split_once(' ').unwrap().1).unwrap();
     assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
+}
 
-    if position(version) >= position("0.4.0") {
-        let blog = "/var/tmp/skep-released/blog";
-        lab.skep("m1", &["apply", "--stack", "blog", blog]).unwrap();
-        assert_eq!(processes(&lab), before);
-        let configuration = |text| shows(&lab, "service exec blog_app cat /conf/app.ini", text);
-        lab.skep("m1", "stack rollback --wait=ready blog 1").unwrap();
-        configuration("first");
-        run(&format!("'{}' -H unix://{} apply -d --stack blog {blog}", release.skep.display(), lab.socket("m1")));
-        configuration("second");
-    }
-    if version == "0.5.0" {
-        wait_for_converted_revisions(&lab);
-    }
-    if position(version) >= position("0.5.0") {
-        applies_and_restores_the_protected_stack(&lab);
-    }
-    if position(version) >= position("0.6.0") {
-        applies_the_environments(&lab);
+fn restores_the_volume(lab: &Lab) {
+    for (copy, from) in [("from_backup", "--node m3"), ("from_snapshot", "--from first")] {
+        lab.skep("m1", &format!("volume restore site_data {from} --as {copy}")).unwrap();
+        let folder = lab.docker("m3", &["volume", "inspect", "--format", "{{.Mountpoint}}", copy]).unwrap();
+        assert_eq!(std::fs::read_to_string(Path::new(folder.trim()).join("row")).unwrap().trim(), "backed-up");
     }
 }
 
@@ -155,17 +240,6 @@ fn applies_the_environments(lab: &Lab) {
     lab.skep("m1", "apply /var/tmp/skep-released/desk/compose.yaml").unwrap();
     lab.skep("m1", "apply -e staging /var/tmp/skep-released/desk/compose.yaml").unwrap();
     assert_eq!(tasks(), before);
-}
-
-fn wait_for_converted_revisions(lab: &Lab) {
-    eventually("the leader has moved the revisions into their releases", || {
-        let events = lab.docker("m1", "events --since 10m --until 0s --filter type=config")?;
-        ensure!(
-            events.lines().any(|line| line.contains("config remove") && line.contains("mail.revision.1.1")),
-            "{events}"
-        );
-        Ok(())
-    });
 }
 
 fn applies_and_restores_the_protected_stack(lab: &Lab) {
@@ -181,6 +255,9 @@ fn applies_and_restores_the_protected_stack(lab: &Lab) {
 
     lab.skep("m1", "stack restore mail --from b945e6dd --as copy").unwrap();
     shows(lab, "service exec copy_db cat /data/row", "saved");
+
+    lab.skep("m1", "stack rollback -d mail 1").unwrap();
+    shows(lab, "service inspect --format '{{json .Spec.TaskTemplate.ContainerSpec.Env}}' mail_web", "VERSION=1");
 }
 
 fn boot(version: &str, programs: Programs) -> Lab {

@@ -21,6 +21,8 @@ from days.verdict import REFUSED, Difference, View
 LASTS = 3
 # The upgraded side gets longer than its judge had, so that a busy machine is no fault.
 PATIENCE_AFTER_UPGRADE = 2 * PATIENCE
+# Earlier releases are upgraded with all daemons stopped.
+OLDEST_COMPATIBLE = (0, 6, 0)
 FAILED = {"result command": "fails"}
 
 
@@ -107,17 +109,22 @@ class UpgradePlayer(Player):
 
 
 def upgrade_lab(programs: dict[str, str]) -> Outcome:
-    """Restarts each daemon with these programs as systemd would, workers first. They are the client's from then on."""
+    """Restarts the daemons with these programs as `skep cluster upgrade` would. They are the client's from then on."""
     status = json.loads(shell("$SKEP lab status --json", Path.cwd()).output)
     pids = {node["name"]: node["pid"] for node in status["nodes"]}
+    version = shell("$SKEP --version", Path.cwd()).output.split()[1]
+    is_compatible = tuple(map(int, version.split("."))) >= OLDEST_COMPATIBLE
     os.environ.update(programs)
-    for node in NODES:
-        with open(os.pidfd_open(pids[node])) as daemon:
-            os.kill(pids[node], signal.SIGTERM)
-            if not select.select([daemon], [], [], PATIENCE)[0]:
-                return Outcome(f"kill {pids[node]}", 1, errors=f"the daemon of {node} does not end")
-        if (outcome := shell(f"$SKEP lab start {node}", Path.cwd())).code:
-            return outcome
+    # The manager is the last of the nodes: it stops first, and starts last.
+    for together in [[node] for node in NODES] if is_compatible else [NODES]:
+        for node in reversed(together):
+            with open(os.pidfd_open(pids[node])) as daemon:
+                os.kill(pids[node], signal.SIGTERM)
+                if not select.select([daemon], [], [], PATIENCE)[0]:
+                    return Outcome(f"kill {pids[node]}", 1, errors=f"the daemon of {node} does not end")
+        for node in together:
+            if (outcome := shell(f"$SKEP lab start {node}", Path.cwd())).code:
+                return outcome
     nodes = "docker node ls --format '{{.Status}} {{.EngineVersion}}' | sort -u"
     wanted = "Ready $($SKEP --version | cut -d ' ' -f 2)"
     return shell(f'until [ "$({nodes})" = "{wanted}" ]; do sleep 0.5; done', Path.cwd())
