@@ -66,8 +66,8 @@ pub async fn run(
     if stages.iter().any(|stage| stage.action == Action::Stop) {
         eprintln!(
             "Releases before {OLDEST_RELEASE} do not work beside this one, so all daemons are stopped together.\n\
-             Containers keep running, but those of volumes with automatic failover freeze if the daemons are away for \
-             15 s.\nThe API does not answer meanwhile, and no task is replaced.\n"
+             Containers keep running, and the API pauses. While the daemons are away, the containers of volumes with \
+             automatic failover\nfreeze after 15 s, and a floating address stops answering after 10 s.\n"
         );
     }
     if !flags.approve(&table(servers, &roles, &stages))? {
