@@ -23,7 +23,6 @@ impl NodeEngine {
             SnapshotCall::Remove { volume, name } => Ok(vec![runner.volumes.remove_snapshot(&volume, &name)?]),
         });
         work.await.unwrap_or_else(|error| Err(CaptureError::Volume(error.into()))).map_err(|error| match error {
-            // The status for a missing object would mean that this node does not know the call.
             CaptureError::Volume(error) if !matches!(error, VolumeError::NotFound(_)) => errors::volume(error),
             other => EngineError::Conflict(chain(&other)),
         })

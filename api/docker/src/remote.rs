@@ -118,8 +118,7 @@ impl HttpEngines {
     ) -> Result<Attached, RemoteError> {
         let request = Request::post(path).header(CONNECTION, "Upgrade").header(UPGRADE, "tcp").header(MARKED, "1");
         let response = self.call(node, request, json).await?;
-        let framing = if response.headers().contains_key(MARKED) { Framing::Marked } else { Framing::of_terminal(tty) };
-        Ok(attached(hyper::upgrade::on(response).await.map_err(unreadable)?, framing, tty))
+        Ok(attached(hyper::upgrade::on(response).await.map_err(unreadable)?, Framing::Marked, tty))
     }
 
     /// Posts a question to a route that only skep has.

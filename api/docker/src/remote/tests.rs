@@ -52,8 +52,9 @@ async fn a_node_says_whether_it_has_an_image_or_pulls_it() {
 
 #[tokio::test]
 async fn the_frames_of_an_attached_process_are_split_into_streams() {
-    let (engines, _) =
-        node("101 UPGRADED\r\nconnection: Upgrade\r\nupgrade: tcp\r\n\r\n\x01\0\0\0\0\0\0\x01a\x02\0\0\0\0\0\0\x02bc");
+    let (engines, _) = node(
+        "101 UPGRADED\r\nconnection: Upgrade\r\nupgrade: tcp\r\n\r\n\x01\0\0\0\0\0\0\x01a\x02\0\0\0\0\0\0\x02bc\x03\0\0\0\0\0\0\0",
+    );
     let container = "0".repeat(64).parse().unwrap();
     let attached = engines.attach(NODE, container, false, [false, true, true]).await.unwrap();
     let output: Vec<_> = attached.output.map_ok(|piece| (piece.stream, piece.bytes)).try_collect().await.unwrap();

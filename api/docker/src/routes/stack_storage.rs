@@ -65,7 +65,6 @@ async fn on_node(State(local): State<Local>, AnyJson(order): AnyJson<StorageOrde
         }
     }
     for (id, restart) in order.start {
-        // A 404 would mean that this node lacks the route.
         engine.update(&id, with_policy(restart)).await.map_err(|error| ApiError::conflict(error.to_string()))?;
         engine.start(&id).await?;
     }

@@ -127,7 +127,6 @@ impl Hijack {
         let is_named = |content: &Content| headers.get(MARKED).is_some_and(|name| name == content.name());
         let (framing, content) = match [Content::Pipes, Content::Terminal, Content::Bytes].into_iter().find(is_named) {
             Some(content) => (Framing::Marked, content),
-            None if headers.get(CONTENT_TYPE) == Some(&MULTIPLEXED) => (Framing::Frames, Content::Pipes),
             None => (Framing::Raw, Content::Bytes),
         };
         let encoding = Encoding { content, is_marked: self.is_marked && framing == Framing::Marked };

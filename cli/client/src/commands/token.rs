@@ -65,6 +65,11 @@ pub async fn run(command: TokenCommand, client: &Client) -> anyhow::Result<()> {
         Action::Create { name, role, stack, valid } => {
             let request = NewToken { name, role, valid: valid.map(|valid| valid.as_secs()), stacks: stack };
             let made: CreatedToken = parse(&client.post("/skep/tokens", &request).await?)?;
+            // Such a token would have more rights than were asked for.
+            if made.stacks != request.stacks {
+                client.call(Method::DELETE, &format!("/skep/tokens/{}", encode(&request.name)), None).await?;
+                anyhow::bail!("this manager's release cannot limit tokens to stacks: upgrade it");
+            }
             println!("{}", made.token);
             if !made.stacks.is_empty() {
                 advise(
