@@ -8,7 +8,7 @@ mod hijack;
 mod managers;
 pub mod output;
 pub mod ssh;
-pub mod version;
+mod version;
 
 use std::io;
 use std::path::PathBuf;

@@ -2,14 +2,7 @@
 
 use http::HeaderMap;
 use http::header::SERVER;
-
-/// The oldest release that works beside this one.
-pub const OLDEST_RELEASE: &str = "0.6.0";
-
-/// Whether a version such as `0.4.0` is below [`OLDEST_RELEASE`]. Any other text is not.
-pub fn is_outdated(version: &str) -> bool {
-    numbers(version).is_some_and(|found| Some(found) < numbers(OLDEST_RELEASE))
-}
+use skep_proto::model::version::{OLDEST_RELEASE, is_outdated};
 
 /// What to do, if the answer with these headers comes from a daemon that is too old.
 pub(super) fn advice(headers: &HeaderMap) -> Option<String> {
@@ -23,25 +16,11 @@ pub(super) fn advice(headers: &HeaderMap) -> Option<String> {
     })
 }
 
-fn numbers(version: &str) -> Option<Vec<u32>> {
-    version.split('.').map(|part| part.parse().ok()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use http::HeaderValue;
 
     use super::*;
-
-    #[test]
-    fn versions_are_compared_by_their_numbers() {
-        for version in ["0.1.0", "0.5.0", "0.5.12"] {
-            assert!(is_outdated(version), "{version}");
-        }
-        for version in ["0.6.0", "0.10.0", "1.0.0", env!("CARGO_PKG_VERSION"), "", "(GNU"] {
-            assert!(!is_outdated(version), "{version}");
-        }
-    }
 
     #[test]
     fn only_an_old_daemon_of_skep_is_named() {

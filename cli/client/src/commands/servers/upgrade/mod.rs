@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, ensure};
 use clap::Args;
 use skep_docker_json::types::swarm::Node;
+use skep_proto::model::version::is_outdated;
 
 use self::plan::{Daemon, Method, NodeState, Programs};
 use self::record::Record;
@@ -17,7 +18,6 @@ use super::programs::Sources;
 use super::server::{self, Server};
 use super::{Flags, SSH_LABEL, inspect};
 use crate::client::ssh::Destination;
-use crate::client::version::is_outdated;
 use crate::client::{Client, Endpoint, parse};
 
 const HEADINGS: [&str; 5] = ["SERVER", "NAME", "ROLE", "INSTALLED", "STEPS"];

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use skep_docker_json::types::swarm::Node;
+use skep_proto::model::version::{OLDEST_RELEASE, is_outdated};
 
 use super::plan::{self, Action, NodeState, Role, Stage};
 use super::record::{self, Member, Record};
 use super::{HEADINGS, has_tasks, healthy_nodes, is_manager, members, nodes, obstacle, running_tasks};
 use crate::client::ssh::Destination;
-use crate::client::version::{OLDEST_RELEASE, is_outdated};
 use crate::commands::servers::programs::Sources;
 use crate::commands::servers::server::{self, Server};
 use crate::commands::servers::{Flags, on_all, on_several, refuse, wait_until};
