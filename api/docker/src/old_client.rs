@@ -34,7 +34,7 @@ mod tests {
     fn is_refused(headers: &[(&'static str, &'static str)], wanted: &Wanted) -> bool {
         let headers =
             headers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
-        check(&headers.collect(), wanted).is_err()
+        check(&headers.collect::<HeaderMap>(), wanted).is_err()
     }
 
     fn without_files() -> Wanted {

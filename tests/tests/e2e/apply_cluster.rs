@@ -199,16 +199,16 @@ fn version(lab: &Lab) -> (Value, Value) {
 #[test]
 #[ignore = "needs root"]
 fn stacks_and_clients_of_the_previous_release_work_through_an_upgrade() {
-    compatible_releases().into_iter().for_each(upgrade);
+    compatible_releases().iter().for_each(upgrade);
 }
 
-fn upgrade(old: Programs) {
+fn upgrade(old: &Programs) {
     let new = Programs::current();
     let mut lab = Lab::up_with(old.clone(), &std::env::temp_dir(), 2, 0, &[]);
     lab.tolerate_silence();
     let shop = Shop { dir: tempfile::tempdir().unwrap(), socket: lab.socket("m1").to_owned() };
-    shop.apply(&old, 1).unwrap();
-    shop.apply(&old, 2).unwrap();
+    shop.apply(old, 1).unwrap();
+    shop.apply(old, 2).unwrap();
 
     let new_client_finds_no_change = || {
         eventually("the new client works", || {
@@ -222,7 +222,7 @@ fn upgrade(old: Programs) {
     wait_until_whole(&lab, "m1");
     new_client_finds_no_change();
     assert_eq!(shop.history(&new), "2 1");
-    shop.apply(&old, 3).unwrap();
+    shop.apply(old, 3).unwrap();
     lab.restart_with(&new, &["m2"]);
     wait_until_whole(&lab, "m1");
 
@@ -233,14 +233,14 @@ fn upgrade(old: Programs) {
 
     // Both clients take turns: each finds the other's revision, and the cluster keeps what the earlier one does.
     shop.apply(&new, 5).unwrap();
-    assert_eq!(shop.apply(&old, 5).unwrap(), "stack shop: no changes\n");
-    shop.apply(&old, 6).unwrap();
+    assert_eq!(shop.apply(old, 5).unwrap(), "stack shop: no changes\n");
+    shop.apply(old, 6).unwrap();
     assert_eq!(shop.apply(&new, 6).unwrap(), "stack shop: no changes\n");
-    shop.run(&old, &["stack", "rollback", "-d", "shop", "5"]).unwrap();
+    shop.run(old, &["stack", "rollback", "-d", "shop", "5"]).unwrap();
     lab.restart_with(&new, &["m1", "m2"]);
     wait_until_whole(&lab, "m1");
     assert_eq!(shop.apply(&new, 5).unwrap(), "stack shop: no changes\n");
     assert_eq!(version(&lab), ("V=5".into(), "shop_conf-4".into()));
     assert_eq!(shop.history(&new), "7 6 5 4 3 2 1");
-    assert_eq!(shop.history(&old), "7 6 5 4 3 2 1");
+    assert_eq!(shop.history(old), "7 6 5 4 3 2 1");
 }

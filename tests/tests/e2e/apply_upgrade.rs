@@ -42,10 +42,10 @@ fn ends(lab: &Lab, manager: &str, state: &str, version: u8) {
 #[test]
 #[ignore = "needs root"]
 fn releases_end_in_the_middle_of_an_upgrade_from_the_earlier_release() {
-    compatible_releases().into_iter().for_each(release_during_upgrade);
+    compatible_releases().iter().for_each(release_during_upgrade);
 }
 
-fn release_during_upgrade(old: Programs) {
+fn release_during_upgrade(old: &Programs) {
     let (mut lab, new) = (Lab::up_with(old.clone(), &std::env::temp_dir(), 3, 1, &[]), Programs::current());
     lab.tolerate_silence();
     load_busybox(&lab);
@@ -64,7 +64,7 @@ fn release_during_upgrade(old: Programs) {
 
     println!("an upgraded leader takes over a release, and carries out what an earlier manager stores");
     apply(&lab, last, 4, STARTS_LATE);
-    elect(&mut lab, &old, first);
+    elect(&mut lab, old, first);
     ends(&lab, last, "succeeded", 4);
     apply(&lab, last, 5, WORKS);
     ends(&lab, first, "succeeded", 5);

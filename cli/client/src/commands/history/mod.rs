@@ -5,7 +5,7 @@ pub mod failures;
 pub mod load;
 pub mod logs;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::Args;
 use http::StatusCode;
 use jiff::Timestamp;
