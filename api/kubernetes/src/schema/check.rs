@@ -4,8 +4,9 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::Value;
+use skep_manifest::kube::quantity;
 
-use super::{JSON_SCHEMA, Message, Path, Shape, message, quantity};
+use super::{JSON_SCHEMA, Message, Path, Shape, message};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Findings {

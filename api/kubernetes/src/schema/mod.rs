@@ -30,7 +30,6 @@ pub mod check;
 mod defaults;
 pub mod openapi;
 pub mod protobuf;
-pub mod quantity;
 pub mod rules;
 
 use std::collections::{BTreeMap, HashMap, HashSet};

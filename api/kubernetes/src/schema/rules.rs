@@ -8,9 +8,10 @@ use std::fmt::Display;
 use std::sync::LazyLock;
 
 use serde_json::Value;
+use skep_manifest::kube::quantity;
 
 use super::check::MAX_FINDINGS;
-use super::{Path, Shape, message, quantity};
+use super::{Path, Shape, message};
 use crate::names::{is_label, is_label_value, is_qualified};
 
 /// Bytes of all annotations of an object.

@@ -1,7 +1,7 @@
 //! Rules for writes of claims and of their classes.
 
 use serde_json::{Value, json};
-use skep_manifest::kube::parse_quantity;
+use skep_manifest::kube::quantity;
 use skep_manifest::kube::{PROVISIONER, claim_generation};
 use skep_proto::model::Document;
 
@@ -39,8 +39,7 @@ pub fn persistent_volume(world: &World, namespace: &str, name: &str, object: &mu
     }
     let spec = &object["spec"];
     let asked = spec["volumeName"].as_str().unwrap_or_default();
-    let size =
-        |value: &Value| parse_quantity(&value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or(0);
+    let size = |value: &Value| quantity::amount(value).unwrap_or(0);
     let is_own = |volume: &Value| {
         volume["spec"]["claimRef"]["namespace"] == namespace && volume["spec"]["claimRef"]["name"] == name
     };

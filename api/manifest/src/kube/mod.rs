@@ -29,6 +29,7 @@ pub mod objects;
 mod pod;
 mod policy;
 mod ports;
+pub mod quantity;
 mod selector;
 mod service;
 mod settings;
@@ -56,7 +57,6 @@ pub use extension::NAME as NAME_ANNOTATION;
 pub use ingress::{IngressGuard, is_served_class};
 pub use pod::ROOTS as ROOTS_CONFIG_MAP;
 pub use pod::name_prefix as pod_prefix;
-pub use pod::quantity::parse as parse_quantity;
 
 /// Whether a document is a Kubernetes object: it has `apiVersion` and `kind`.
 pub fn is_kube(document: &Node) -> bool {

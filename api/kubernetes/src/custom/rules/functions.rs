@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use cel::extractors::This;
 use cel::{Context, ExecutionError, Value};
+use skep_manifest::kube::quantity;
 
 use crate::custom::pattern;
-use crate::schema::quantity;
 
 /// Functions and namespaces of Kubernetes that skep does not have. A rule that needs one is skipped with a warning.
 pub const MISSING: [&str; 5] = ["format", "isSemver", "quantity", "semver", "url"];

@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skep_manifest::kube::quantity;
 
 use super::Causes;
-use crate::schema::{Path, quantity};
+use crate::schema::Path;
 
 pub fn check(message: &str, object: &Value, path: &Path<'_>, causes: &mut Causes) {
     let at = |field| Path::Field(path, field);

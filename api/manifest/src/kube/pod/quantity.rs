@@ -1,6 +1,7 @@
-//! Quantities (apimachinery `resource.Quantity`): `500m`, `1.5`, `128Mi`, `1e3`.
+//! [Quantities](crate::kube::quantity) as amounts of resources, in the units of a service's spec.
 
 use crate::decode::text;
+use crate::kube::quantity::amount;
 use crate::problem::Problems;
 use crate::yaml::Node;
 
@@ -14,42 +15,14 @@ pub fn read(node: &Node, what: &str, problems: &mut Problems) -> Option<i128> {
     value
 }
 
-/// Parses a quantity into thousandths, rounded up. `None` for an invalid one, or beyond 2^63.
+/// Parses a quantity into thousandths, rounded up. `None` for an invalid or negative one, or beyond 2^63.
 pub fn parse(text: &str) -> Option<i128> {
-    let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, suffix) = text.split_at(end);
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || whole.len() > 19 || fraction.len() > 9 {
+    let billionths = amount(&text.into())?;
+    if billionths < 0 {
         return None;
     }
-    let scale = 10i128.pow(u32::try_from(fraction.len()).ok()?);
-    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let (factor, divisor) = match suffix {
-        "n" => (1, 1_000_000),
-        "u" => (1, 1000),
-        "m" => (1, 1),
-        "" => (1000, 1),
-        "k" => (1_000_000, 1),
-        "M" => (1_000_000_000, 1),
-        "G" => (1_000_000_000_000, 1),
-        "T" => (1_000_000_000_000_000, 1),
-        "P" => (1_000_000_000_000_000_000, 1),
-        "E" => (1_000_000_000_000_000_000_000, 1),
-        "Ki" => (1000 << 10, 1),
-        "Mi" => (1000 << 20, 1),
-        "Gi" => (1000 << 30, 1),
-        "Ti" => (1000i128 << 40, 1),
-        "Pi" => (1000i128 << 50, 1),
-        "Ei" => (1000i128 << 60, 1),
-        exponent => {
-            let power: u32 = exponent.strip_prefix(['e', 'E'])?.parse().ok().filter(|power| *power <= 18)?;
-            (1000 * 10i128.pow(power), 1)
-        }
-    };
-    let value = digits.checked_mul(factor)?;
-    let divisor = scale * divisor;
-    let rounded = value / divisor + i128::from(value % divisor != 0);
-    (rounded <= i128::from(i64::MAX) * 1000).then_some(rounded)
+    let thousandths = billionths / 1_000_000 + i128::from(billionths % 1_000_000 != 0);
+    (thousandths <= i128::from(i64::MAX) * 1000).then_some(thousandths)
 }
 
 /// Converts thousandths to whole units, rounded up.
@@ -76,6 +49,7 @@ mod tests {
             ("128Mi", 128_000 << 20),
             ("1G", 1_000_000_000_000),
             ("1e3", 1_000_000),
+            ("1e-3", 1),
             ("1Gi", 1000 << 30),
             ("100n", 1),
             (".5", 500),
