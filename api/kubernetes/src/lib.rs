@@ -45,6 +45,6 @@ mod write;
 
 pub use api::Api;
 pub use collector::Collector;
-pub use planner::Manifests;
+pub use planner::{AwaitedData, Manifests, awaited_data};
 pub use recovery::Recovery;
 pub use serve::{Settings, TlsSettings};

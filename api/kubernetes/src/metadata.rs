@@ -34,7 +34,7 @@ pub struct OwnerReference {
     pub block_owner_deletion: bool,
 }
 
-/// Earlier releases stored nulls.
+/// A stored object may have nulls.
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Option::deserialize(from).map(Option::unwrap_or_default)
 }

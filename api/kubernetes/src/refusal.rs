@@ -82,11 +82,6 @@ impl Refusal {
         }
     }
 
-    /// For what an earlier release would not understand while it leads.
-    pub fn needs_upgrade(what: &str) -> Self {
-        Self::forbidden(format!("{what} needs release 0.4.0 on all managers: upgrade them first"))
-    }
-
     /// An invalid object, with each invalid field and the reason.
     pub fn invalid(kind: &Kind, name: &str, causes: &[(String, String)]) -> Self {
         let line =

@@ -7,10 +7,11 @@ use serde_json::Value;
 use skep_backend::stacks::Draft;
 use skep_core::store::Change;
 use skep_proto::model::feature::CLUSTER_VERSION;
+use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
-use skep_proto::model::{Availability, Document, Service, ServiceSpec, TaskState};
+use skep_proto::model::{Document, Service, ServiceSpec, TaskState};
 
 use crate::Collector;
 use crate::kinds::known;
@@ -42,22 +43,18 @@ impl Clone for Cluster {
 }
 
 impl Cluster {
-    /// While a node runs a release without the network of pods, workloads get that release's specs.
-    pub fn with_earlier_node() -> Self {
+    /// A user's network has the name of the network of pods, so workloads get the Docker model.
+    pub fn without_pod_network() -> Self {
         let mut cluster = Self::default();
-        cluster.core.add_node("w1", |node| node.spec.availability = Availability::Drain);
+        cluster.core.add_network(POD_NETWORK);
         cluster
     }
 
-    pub fn add_worker_of_version(&mut self, version: u32) {
-        self.core.add_node("w1", |node| {
-            node.spec.availability = Availability::Drain;
-            node.description.cluster_version = version;
-        });
-    }
-
-    pub fn upgrade(&mut self) {
-        self.core = std::mem::take(&mut self.core).upgraded();
+    /// Removes that user's network.
+    pub fn allow_pod_network(&mut self) {
+        let networks = self.world().0.networks();
+        let network = networks.iter().find(|network| network.spec.annotations.name == POD_NETWORK);
+        self.apply(Step::RemoveNetwork(network.expect("it exists").id));
         self.settle();
     }
 

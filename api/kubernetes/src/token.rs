@@ -100,9 +100,6 @@ pub fn issue(world: &World, target: &Target, request: &Value, now: Timestamp) ->
     if bound_object_ref.is_some() {
         return invalid("spec.boundObjectRef", "is not supported by skep: the token ends with its account");
     }
-    if !world.has_life_cycle() {
-        return Err(Refusal::needs_upgrade("a token for an account"));
-    }
     let aud = audiences.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![ISSUER.to_owned()]);
     let iat = now.0 / 1000;
     let claims = Claims { iss: ISSUER.to_owned(), sub: account.user(), aud, iat, exp: iat + seconds, jti: uid };

@@ -1,17 +1,13 @@
 //! The pods of a stack: what the reader of manifests must know of them, and whether their namespace has them.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_backend::apply::applied_pods;
 use skep_backend::state::ClusterState;
 use skep_manifest::kube::known::{Model, PresentPods, StackContext};
 use skep_proto::labels::{DOCUMENT_LABEL, IMAGE_LABEL};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::applied::AppliedPods;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::{Namespace, POD_NETWORK};
-use skep_proto::model::stack::wanted::Wanted;
 use skep_proto::model::{ContainerSpec, Service};
 
 /// How long the planner of the Kubernetes API may take to include applied pods. It needs a fraction of a second.
@@ -20,29 +16,19 @@ pub const NOT_INCLUDED: &str = "it is being deleted, or one of its documents can
 
 pub fn context(state: &dyn ClusterState, stack: &str) -> StackContext {
     let own = state.services().into_iter().filter(|service| service.spec.annotations.is_of(stack));
-    let has_host_relays = skep_backend::pod_network::is_supported(state, Feature::HostRelays);
-    let services: BTreeMap<_, _> =
-        own.map(|one| (one.spec.annotations.name.clone(), present(state, &one, has_host_relays))).collect();
-    // A node of an earlier release that joins later must not turn pods back.
-    let is_supported = state.nodes().iter().all(|node| node.supports(Feature::AppliedPods))
-        || applied_pods(state, &Wanted { name: stack.to_owned(), ..Wanted::default() }).values().next().is_some();
-    StackContext {
-        subnet: is_supported.then(|| skep_backend::pod_network::subnet(state)).flatten(),
-        has_host_relays,
-        services,
-    }
+    let services = own.map(|one| (one.spec.annotations.name.clone(), present(state, &one))).collect();
+    StackContext { subnet: skep_backend::pod_network::subnet(state), has_host_relays: true, services }
 }
 
-fn present(state: &dyn ClusterState, service: &Service, has_host_relays: bool) -> PresentPods {
+fn present(state: &dyn ClusterState, service: &Service) -> PresentPods {
     let task = &service.spec.task;
     let first = task.networks.first().and_then(|first| state.network(first.target.parse().ok()?));
     // An export describes a service of kubectl by its spec alone.
     let details = PodDetails::of_task(task).filter(|_| !service.spec.annotations.labels.contains_key(DOCUMENT_LABEL));
-    let model = details.map_or(Model::First, |_| Model::Second {
-        shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
-        has_life_cycle: true,
-        has_host_relay: task.has_host_relay()
-            || (has_host_relays && task.networks.iter().all(|own| own.target != "host")),
+    let model = details.map_or(Model::Docker, |_| Model::Kubernetes {
+        has_shared_address: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
+        has_termination_messages: true,
+        has_host_relay: task.has_host_relay() || task.networks.iter().all(|own| own.target != "host"),
     });
     let images =
         |container: &ContainerSpec| [Some(container.image.clone()), container.labels.get(IMAGE_LABEL).cloned()];

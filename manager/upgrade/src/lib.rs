@@ -1,5 +1,7 @@
 //! Migrates what earlier releases have stored in the state of a cluster. Nothing else knows those forms. Pure.
 
+mod pods;
+
 use std::sync::Arc;
 
 use skep_backend::stacks::Step;
@@ -7,6 +9,6 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
 
 /// The next transactions of the migration, in their order. Empty once the state has only today's forms.
-pub fn next(_state: &Arc<dyn ClusterState>, _now: Timestamp) -> Vec<Step> {
-    Vec::new()
+pub fn next(state: &Arc<dyn ClusterState>, _now: Timestamp) -> Vec<Step> {
+    pods::next(state)
 }

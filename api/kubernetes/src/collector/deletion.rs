@@ -64,7 +64,7 @@ impl Deletion {
 pub fn lingers(world: &World, document: &Document) -> bool {
     match kinds::of(document).map_or("", |kind| kind.kind) {
         "Namespace" => true,
-        "Pod" => world.has_life_cycle() && world.has_running_pods(document),
+        "Pod" => world.has_running_pods(document),
         DEFINITION => !instances(world, document).is_empty(),
         _ => false,
     }

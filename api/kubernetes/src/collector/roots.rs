@@ -18,15 +18,17 @@ use crate::view::{World, meta};
 const DESCRIPTION: &str = "kubernetes.io/description";
 const TEXT: &str = "The certificates with which clients verify the Kubernetes API. skep keeps them up to date.";
 
-/// Users of earlier releases may have stored one of this name, which stays theirs.
+/// A user may have stored a ConfigMap of this name, which skep leaves alone.
 pub fn is_own(object: &Value) -> bool {
     object["metadata"]["name"] == NAME && object["metadata"]["annotations"][DESCRIPTION] == TEXT
 }
 
 pub fn plan(world: &World, plan: &mut Plan) {
-    // An earlier release would put its content into the specs of pods, and so replace them.
-    let cluster = world.0.cluster().filter(|_| access::is_on(&*world.0) && world.has_life_cycle());
-    let Some(data) = cluster.map(|cluster| json!({"ca.crt": cluster.trusted_roots()})) else { return };
+    if !access::is_on(&*world.0) {
+        return;
+    }
+    let Some(cluster) = world.0.cluster() else { return };
+    let data = json!({"ca.crt": cluster.trusted_roots()});
     let records = world.documents(known("Namespace"), None);
     let active = records.iter().filter(|record| !Metadata::of(record).is_terminating()).map(|record| record.name());
     for namespace in BTreeSet::from_iter(active.chain(ALWAYS)) {

@@ -38,7 +38,7 @@ pub fn check(world: &World, old: Option<&Value>, object: &Value, causes: &mut Ca
         ("None", _) => {}
         ("Webhook", Some(hook)) => {
             let versions = ("conversionReviewVersions", &hook.conversion_review_versions[..]);
-            crate::webhook::check::client(world, "spec.conversion.webhook", &hook.client_config, versions, causes);
+            crate::webhook::check::client("spec.conversion.webhook", &hook.client_config, versions, causes);
         }
         ("Webhook", None) => causes.required("spec.conversion.webhook"),
         (other, _) => {

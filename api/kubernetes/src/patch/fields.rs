@@ -79,7 +79,7 @@ impl Walk<'_> {
         }
     }
 
-    /// An earlier release, or an earlier version of a custom resource, may have recorded parts of what is atomic now.
+    /// Stored managed fields may name parts of what is atomic now, as after a change of a custom resource's schema.
     fn tree(&mut self, layout: Layout<'_>, tree: &Value) -> Result<(), Refusal> {
         let is_item = |step: &String| step.starts_with("k:") || step.starts_with("v:");
         let is_whole = |map: &Map<_, _>| {

@@ -28,7 +28,7 @@ impl Applied {
     /// `spec` is the spec built from the manifests, without this label.
     pub fn new(generation: u64, spec: &ServiceSpec) -> Self {
         let mut hash = Sha256::new();
-        // All releases must get the same digest, or a change of the leader would update the service.
+        // Services store this digest, so a change of how it is computed would update them all.
         let mut as_labels = spec.clone();
         order::move_to_labels(&mut as_labels);
         hash.update(requests::service_spec(&as_labels).to_string());

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 
 use skep_backend::stacks::Step;
 use skep_proto::model::document::DOCUMENT_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::backends::{Frontend, Location, WrittenAddress};
 use skep_proto::model::kube::namespace::{
     KubeService, NamedPort, Namespace, POD_INDEX_LABEL, POD_NAME_LABEL, Workload,
@@ -29,16 +28,10 @@ enum Share {
 
 impl Inputs<'_> {
     pub(super) fn add_backends(&self, namespace: &mut Namespace) {
-        let is_supported = self.world.managers_support(Feature::Backends);
-        if is_supported {
-            self.add_earlier_templates(&mut namespace.workloads);
-            self.add_addresses(&mut namespace.services);
-        }
+        self.add_earlier_templates(&mut namespace.workloads);
+        self.add_addresses(&mut namespace.services);
         for service in &mut namespace.services {
-            let needed = service
-                .frontends
-                .iter()
-                .filter(|one| is_supported && !leads_to_owners(service, one, &namespace.workloads));
+            let needed = service.frontends.iter().filter(|one| !leads_to_owners(service, one, &namespace.workloads));
             service.frontends = needed.cloned().collect();
         }
     }
@@ -98,7 +91,7 @@ impl Inputs<'_> {
                 service.addresses.extend(slice.ready().filter_map(|endpoint| {
                     let address = endpoint.addresses.first()?.parse().ok()?;
                     let location = match pods.get(&IpAddr::V4(address)) {
-                        // Earlier releases stored any address.
+                        // A stored slice may have an address that a write would refuse.
                         _ if self.world.why_no_backend(address.into()).is_some() => return None,
                         Some(task) => Location::Pod(task.to_string()),
                         None if subnet.is_some_and(|subnet| subnet.contains(&address)) => Location::Overlay,
@@ -118,9 +111,6 @@ impl Inputs<'_> {
 
     /// See `ClusterContext::keepers`.
     pub(super) fn keepers(&self) -> BTreeMap<String, Vec<String>> {
-        if !self.world.managers_support(Feature::Backends) {
-            return BTreeMap::new();
-        }
         let Namespace { services, workloads, .. } = self.world.planned_namespace(self.namespace);
         let owners = |service: &KubeService| {
             let selected = workloads.iter().filter(|one| share(service, one) == Share::All).map(|one| &one.service);
@@ -143,9 +133,6 @@ impl Inputs<'_> {
 
     /// See `ClusterContext::holders`. One stays through a failover, while its Service has no backend.
     pub(super) fn holders(&self) -> BTreeMap<String, String> {
-        if !self.world.managers_support(Feature::Backends) {
-            return BTreeMap::new();
-        }
         let Namespace { services, workloads, .. } = self.world.planned_namespace(self.namespace);
         let has_backends = |service: &&KubeService| {
             service.selector.is_empty() || workloads.iter().any(|one| share(service, one) == Share::Some)

@@ -15,9 +15,6 @@ const MAX_MEMBERS: u64 = 1000;
 impl Plan {
     pub fn claims(&mut self, inputs: &Inputs<'_>) {
         let world = inputs.world;
-        if !world.records_claims() {
-            return;
-        }
         for (document, manifest) in &inputs.manifests {
             if manifest.is("PersistentVolumeClaim") {
                 self.steps.extend(world.missing_record(document, &manifest.object).map(Step::Put));

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use skep_backend::stacks::Step;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{Protocol, PublishMode};
 use skep_proto::model::{Document, Service, ServiceId};
 
@@ -47,9 +46,6 @@ impl Inputs<'_> {
 
     /// See `ClusterContext::port_holders`.
     pub(super) fn port_holders(&self, handovers: &Handovers) -> BTreeMap<String, String> {
-        if !self.world.managers_support(Feature::Backends) {
-            return BTreeMap::new();
-        }
         let holder = |document: &Document| {
             let name = holder_name(document);
             let is_new = self.world.0.service_named(&name).is_none() && handovers.values().any(|one| one.to == name);

@@ -5,10 +5,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use skep_manifest::kube::known::{ClusterContext, Model};
 use skep_proto::labels::{ROUTE_LABEL, family};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::kube::namespace::POD_NETWORK;
-
 use skep_proto::model::{Document, Service, route};
 
 use super::manifest::Manifest;
@@ -45,10 +43,7 @@ impl Inputs<'_> {
             subnet: self.world.pod_subnet(),
             models: models.collect(),
             ports,
-            has_life_cycle: self.world.has_life_cycle(),
-            has_host_relays: self.world.nodes_support(Feature::HostRelays),
             gateway: gateway(self.world),
-            lacks_filters: has_ingress && lacks_filters(self.world),
             names: names.collect(),
             uids: uids.collect(),
             holders: self.holders(),
@@ -68,24 +63,23 @@ impl Inputs<'_> {
         found
     }
 
-    /// A service keeps its model until its template changes. One of the first then keeps the network of its addresses.
+    /// A service keeps its model until its template changes. Even then, its pods keep the network of their addresses.
     fn model(&self, service: &Service, manifest: &Manifest) -> Model {
         let labels = &service.spec.annotations.labels;
         let is_replaced = || match labels.get(revision::TEMPLATE_LABEL).filter(|hash| !hash.is_empty()) {
             Some(hash) => Some(hash) != manifest.template_hash().as_ref(),
             None => manifest.is("CronJob") && manifest.generation != Some(Applied::of(service).generation),
         };
-        if PodDetails::of_task(&service.spec.task).is_none() && !is_replaced() {
-            return Model::First;
+        let task = &service.spec.task;
+        let details = PodDetails::of_task(task);
+        if details.is_none() && !is_replaced() {
+            return Model::Docker;
         }
-        let first =
-            service.spec.task.networks.first().and_then(|first| self.world.0.network(first.target.parse().ok()?));
-        let has_it = PodDetails::of_task(&service.spec.task).is_some_and(|details| details.termination.is_some());
-        Model::Second {
-            shared_first: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
-            has_life_cycle: has_it || (is_replaced() && self.world.has_life_cycle()),
-            has_host_relay: service.spec.task.has_host_relay()
-                || (is_replaced() && self.world.nodes_support(Feature::HostRelays)),
+        let first = task.networks.first().and_then(|first| self.world.0.network(first.target.parse().ok()?));
+        Model::Kubernetes {
+            has_shared_address: first.is_none_or(|network| network.spec.annotations.name == POD_NETWORK),
+            has_termination_messages: details.is_some_and(|details| details.termination.is_some()) || is_replaced(),
+            has_host_relay: task.has_host_relay() || is_replaced(),
         }
     }
 }
@@ -113,12 +107,4 @@ pub fn gateway(world: &World) -> (Vec<u16>, bool) {
     let settings = world.0.cluster().and_then(|cluster| cluster.gateway.clone()).unwrap_or_default();
     let has_routes = world.0.services().iter().any(|service| service.spec.has_routes());
     (vec![settings.http_port, settings.https_port], has_routes)
-}
-/// A worker of an earlier release that joins later runs no gateway while a route has filters, and takes none away.
-pub fn lacks_filters(world: &World) -> bool {
-    let nodes = world.0.nodes();
-    let mut earlier = nodes.iter().filter(|node| !node.supports(Feature::RouteFilters));
-    let has_some = |service: &Service| service.routes().iter().any(route::Route::needs_filters_version);
-    earlier.clone().any(|node| node.manager.is_some())
-        || (earlier.next().is_some() && !world.0.services().iter().any(|service| has_some(service)))
 }

@@ -54,7 +54,7 @@ struct Identity {
     generation: Option<u64>,
 }
 
-/// Earlier releases stored values of any type.
+/// A stored value may have any type.
 fn lenient<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(from: D) -> Result<T, D::Error> {
     Ok(T::deserialize(Value::deserialize(from)?).unwrap_or_default())
 }

@@ -37,14 +37,14 @@ use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner};
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::Points;
 use skep_proto::model::stack::wanted::version_of;
 use skep_proto::model::{Annotations, Document, DocumentId, Service, Timestamp};
 
 pub use applied::Applied;
 pub use inputs::{HELM_RELEASE, Inputs, read_shared};
-pub use plan::{plan, released};
+pub use plan::plan;
+pub use problems::{AwaitedData, awaited_data};
 pub use revisions::missing as missing_revision;
 pub use skep_backend::stacks::Step;
 
@@ -187,9 +187,8 @@ fn fingerprints(world: &World) -> BTreeMap<String, u64> {
     let classes: Vec<(u128, u64)> = classes.iter().map(|class| (class.id.0, class.meta.version.0)).collect();
     let volumes = world.documents(crate::kinds::known("PersistentVolume"), None);
     let volumes = Vec::from_iter(volumes.iter().map(|volume| (volume.id.0, volume.meta.version.0)));
-    let shared = (world.records_claims(), world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
-    let shared = (shared, world.managers_support(Feature::Rollouts), world.nodes_support(Feature::AwaitedData));
-    let routes = (known::digest_of_routes(world), known::lacks_filters(world), world.ingress_classes());
+    let shared = (world.pod_subnet(), volumes, world.published_ports(), known::gateway(world));
+    let routes = (known::digest_of_routes(world), world.ingress_classes());
     let finish = |(namespace, mut hasher): (String, DefaultHasher)| {
         (&networks, &classes, &shared).hash(&mut hasher);
         // A route of another namespace may have become free.

@@ -103,7 +103,7 @@ impl Plan {
     }
 }
 
-/// Earlier releases stored no node port that they chose: it was that of the workload.
+/// A stored Service may lack its node ports. It then keeps those that its workload has published.
 fn keep_shown_ports(world: &World, document: &Document, object: &mut Value) {
     let ports = object.pointer_mut("/spec/ports").and_then(Value::as_array_mut);
     let Some(ports) = ports.filter(|all| all.iter().any(|port| ports::of_port(port).is_none())) else { return };

@@ -9,7 +9,6 @@ use skep_manifest::stack::STACK_LABEL;
 pub use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::labels::{APPLIED_LABEL, SCHEDULE_LABEL, SUSPENDED_LABEL};
 use skep_proto::model::document::{DOCUMENT_LABEL, Kind};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::guest::LABEL as GUEST_LABEL;
 use skep_proto::model::kube::order::{Order, PAUSED};
 use skep_proto::model::service::UpdateState;
@@ -171,13 +170,12 @@ impl Plan {
         let applied = Applied::of(&present);
         if let Some(order) = &mut spec.order
             && manifest.controls.paused
-            && inputs.world.managers_support(Feature::Rollouts)
         {
             order.partition = Some(PAUSED);
         }
         // A job would run again.
         if applied == wanted || manifest.is("Job") {
-            self.steps.extend(follow_order(inputs.world, &present, &spec));
+            self.steps.extend(follow_order(&present, &spec));
             return false;
         }
         if is_rolled_back(&present, &wanted) {
@@ -279,9 +277,9 @@ impl Plan {
     }
 }
 
-/// Adds the part of the order that [`Applied`] does not cover, since earlier releases lack it. A rollout that one of
-/// them has paused stays so until its manifest changes: an upgrade replaces no pod.
-fn follow_order(world: &World, present: &Service, wanted: &ServiceSpec) -> Option<Step> {
+/// Updates the part of the order that [`Applied`] does not cover. A paused rollout gets no pace until its manifest
+/// changes, because a pace would resume it and replace pods.
+fn follow_order(present: &Service, wanted: &ServiceSpec) -> Option<Step> {
     let (known, wanted_order) = (Order::of(&present.spec), wanted.order?);
     let is_paused = present
         .update_status
@@ -292,12 +290,11 @@ fn follow_order(world: &World, present: &Service, wanted: &ServiceSpec) -> Optio
         order.pace = wanted_order.pace;
     }
     let spec = || ServiceSpec { order: Some(order), ..present.spec.clone() };
-    (order != known && world.managers_support(Feature::Rollouts))
-        .then(|| Step::UpdateService(present.id, present.meta.version, spec()))
+    (order != known).then(|| Step::UpdateService(present.id, present.meta.version, spec()))
 }
 
 /// The spec of a service that remains as a plain Docker service, after `--cascade=orphan`.
-pub fn released(service: &Service) -> ServiceSpec {
+fn released(service: &Service) -> ServiceSpec {
     let mut spec = service.spec.clone();
     let labels = &mut spec.annotations.labels;
     labels.retain(|key, _| key != DOCUMENT_LABEL && key != APPLIED_LABEL);

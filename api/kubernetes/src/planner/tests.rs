@@ -50,13 +50,14 @@ fn replicas(cluster: &Cluster, name: &str) -> u64 {
 
 #[test]
 fn a_deployment_becomes_a_service_and_goes_with_it() {
-    let mut cluster = Cluster::with_earlier_node();
+    let mut cluster = Cluster::without_pod_network();
     cluster.put(deployment("web", 3, "x:1", None));
     assert!(cluster.settle() > 0);
     assert_eq!((replicas(&cluster, "shop_web"), cluster.settle()), (3, 0), "a settled cluster plans nothing");
     cluster.remove("Deployment", "web");
     cluster.settle();
     assert!(cluster.service("shop_web").is_none());
+    cluster.allow_pod_network();
     let world = cluster.world();
     assert_eq!((world.0.networks().len(), world.0.documents("").len()), (0, 0), "nothing is left");
 }
@@ -77,7 +78,7 @@ fn a_preferred_anti_affinity_is_stored_with_the_namespace_and_not_in_the_spec() 
         (terms.collect::<Vec<_>>(), task.placement.clone(), task.containers[0].pod.clone())
     };
     let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}});
-    // Earlier releases have accepted a term without a topologyKey.
+    // A stored term may lack its topologyKey.
     let with = planned(
         json!([{"weight": 30, "podAffinityTerm": term}, {"weight": 1, "podAffinityTerm": {"namespaces": ["a"]}}]),
     );
@@ -209,7 +210,7 @@ fn a_member_whose_replacement_is_prepared_is_one_pod_that_is_not_ready() {
 
 #[test]
 fn objects_may_come_in_any_order() {
-    let mut cluster = Cluster::with_earlier_node();
+    let mut cluster = Cluster::without_pod_network();
     cluster.put(deployment("web", 1, "x:1", Some("later")));
     cluster.settle();
     assert!(cluster.service("shop_web").is_none(), "it waits for the Secret");
@@ -237,15 +238,17 @@ fn a_missing_secret_holds_up_neither_the_service_nor_its_scaling() {
 }
 
 #[test]
-fn an_update_that_an_earlier_release_has_held_for_a_secret_waits_for_the_next_change() {
+fn an_update_that_is_held_for_a_secret_waits_for_the_next_change() {
     let mut cluster = Cluster::default();
     let image = |cluster: &Cluster| cluster.service("shop_web").unwrap().spec.task.containers[0].image.clone();
     cluster.put(deployment("web", 1, "x:1", None));
     cluster.settle();
-    cluster.add_worker_of_version(16);
     cluster.put(deployment("web", 1, "x:2", Some("later")));
+    let world = cluster.world();
+    let generation = super::awaited_data(&world.0, "shop")[0].generation;
+    let document = world.document(known("Deployment"), "shop", "web").unwrap();
+    cluster.apply(super::problems::record(&world, "Deployment", &document, "held", Some(generation)).unwrap());
     cluster.settle();
-    cluster.upgrade();
     assert_eq!(image(&cluster), "x:1");
     cluster.put(deployment("web", 2, "x:2", Some("later")));
     cluster.settle();
@@ -263,14 +266,14 @@ fn a_pod_on_the_nodes_network_gets_a_relay_with_its_next_template() {
         home
     };
     let task = |cluster: &Cluster| cluster.service("shop_home").unwrap().spec.task.clone();
-    cluster.add_worker_of_version(16);
     cluster.put(home(1, "x:1"));
     cluster.settle();
+    cluster.update("shop_home", |spec| spec.task.networks.truncate(1));
+    cluster.settle();
     let earlier = task(&cluster);
-    cluster.upgrade();
     cluster.put(home(2, "x:1"));
     cluster.settle();
-    assert_eq!((task(&cluster), earlier.has_host_relay()), (earlier, false), "the upgrade replaces no pod");
+    assert_eq!((task(&cluster), earlier.has_host_relay()), (earlier, false), "scaling replaces no pod");
     cluster.put(home(2, "x:2"));
     cluster.settle();
     assert!(task(&cluster).has_host_relay());
@@ -352,7 +355,7 @@ fn a_stored_workload_that_grows_beyond_its_budget_fails_alone_and_says_why() {
 
 #[test]
 fn an_empty_value_is_an_empty_file() {
-    let mut cluster = Cluster::with_earlier_node();
+    let mut cluster = Cluster::without_pod_network();
     let mut web = deployment("web", 1, "x:1", None);
     let pod = &mut web["spec"]["template"]["spec"];
     pod["volumes"] = json!([{"name": "v", "secret": {"secretName": "s"}}]);

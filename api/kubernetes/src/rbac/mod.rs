@@ -20,8 +20,7 @@ use crate::selector::matches_label_selector;
 use crate::view::{World, meta};
 
 pub const GROUP: &str = "rbac.authorization.k8s.io";
-/// The annotation of bindings that have an effect. Earlier releases stored bindings without one, and these get it only
-/// when they are written again.
+/// The annotation of bindings that have an effect. A stored binding without it gets it only when it is written again.
 pub const ENFORCED: &str = skep_proto::labels::ENFORCED_ANNOTATION;
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Defaults of the public API types, which clients assume to be set. `defaults.txt` has the constant ones by message.
 //!
-//! Objects get them when they are written, and again when they are shown, since earlier releases added fewer.
+//! Objects get them when they are written, and again when they are shown, since a stored object may lack some.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

@@ -19,7 +19,7 @@ use crate::kinds::known;
 pub type Holders = BTreeMap<Ipv4Addr, String>;
 
 impl World {
-    /// `None` until all nodes can run pods on it, or if the cluster's pools have no room.
+    /// `None` if the cluster's pools have no room.
     pub fn pod_subnet(&self) -> Option<Ipv4Net> {
         skep_backend::pod_network::subnet(&*self.0)
     }

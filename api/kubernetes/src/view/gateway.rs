@@ -49,7 +49,7 @@ impl World {
         object
     }
 
-    /// See `ClusterContext::ingress_classes`. One that an earlier release has stored takes no site from the gateway.
+    /// See `ClusterContext::ingress_classes`. One that is not marked as enforced takes no site from the gateway.
     pub fn ingress_classes(&self) -> BTreeMap<String, bool> {
         let (mut documents, mut all) = (self.documents(kinds::known("IngressClass"), None), BTreeMap::new());
         documents.sort_by_key(|document| document.meta.created_at);

@@ -13,17 +13,11 @@ use skep_manifest::kube::{claim_generation, claim_volume};
 use skep_proto::model::Document;
 use skep_proto::model::document::records::ClaimRecord;
 use skep_proto::model::document::{Kind, Stored, Unreadable};
-use skep_proto::model::feature::Feature;
 
 use super::World;
 use crate::kinds::known;
 
 impl World {
-    pub fn records_claims(&self) -> bool {
-        let nodes = self.0.nodes();
-        nodes.iter().all(|node| node.manager.is_none() || node.supports(Feature::GenerationRecords))
-    }
-
     /// The volume of the claim with this name, or of the next one.
     pub fn volume_of_claim(&self, namespace: &str, name: &str) -> Result<String, Unreadable> {
         Ok(claim_volume(namespace, namespace, name, self.generation(namespace, name)?))

@@ -44,7 +44,6 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use skep_backend::state::ClusterState;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::{Document, NodeState, Service, Task};
 
 use crate::kinds::{self, Class, Kind};
@@ -90,20 +89,6 @@ impl World {
             !task.status.state.is_terminal() && node.is_some_and(|node| node.state != NodeState::Down)
         };
         service.is_some_and(|service| self.0.tasks_of(service.id).iter().any(may_run))
-    }
-
-    /// Whether every manager that may lead finishes deletions, and knows custom resources and the records of pods.
-    pub fn has_life_cycle(&self) -> bool {
-        self.managers_support(Feature::ObjectLifeCycle)
-    }
-
-    /// A worker that is down takes no pods.
-    pub fn nodes_support(&self, feature: Feature) -> bool {
-        skep_backend::pod_network::is_supported(&*self.0, feature)
-    }
-
-    pub fn managers_support(&self, feature: Feature) -> bool {
-        self.0.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
     }
 
     /// The object of a document, which need not be this version's.

@@ -378,7 +378,7 @@ impl World {
             return (reference(kind, &origin.name, service.map_or(0, |service| service.id.0)), None);
         };
         let of_task = self.revision_of(task, origin).or_else(|| {
-            // A service created by an earlier release does not record its template.
+            // A stored service may lack the label of its template.
             Some(self.revisions(kind, &origin.namespace, &origin.name).pop()?.0)
         });
         let replica_set =

@@ -391,14 +391,15 @@ mod tests {
 
     #[test]
     fn a_missing_host_path_is_no_failed_pull_whatever_its_name() {
-        let waiting = |text: &str| {
-            shown(TaskState::Rejected, legacy::reason(text), None)["containerStatuses"][0]["state"]["waiting"].clone()
-        };
-        let text = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
-        let message = format!("{text}; create it on the node, or give the hostPath the type DirectoryOrCreate");
-        assert_eq!(waiting(text), json!({"reason": "CreateContainerError", "message": message}));
-        assert_eq!(waiting("manifest for web:2 not found: manifest unknown")["reason"], "ErrImagePull");
-        assert_eq!(waiting("configmap \"images\" not found")["reason"], "CreateContainerConfigError");
+        let waiting =
+            |reason| shown(TaskState::Rejected, Some(reason), None)["containerStatuses"][0]["state"]["waiting"].clone();
+        let missing = Reason::BindSourceMissing { path: "/srv/images".into() };
+        let message = format!("{missing}; create it on the node, or give the hostPath the type DirectoryOrCreate");
+        assert_eq!(waiting(missing), json!({"reason": "CreateContainerError", "message": message}));
+        let unavailable = Reason::ImageUnavailable { image: String::new(), detail: "manifest unknown".into() };
+        assert_eq!(waiting(unavailable)["reason"], "ErrImagePull");
+        let no_data = Reason::DataMissing { is_secret: false, name: "images".into(), key: None };
+        assert_eq!(waiting(no_data)["reason"], "CreateContainerConfigError");
     }
 
     #[test]

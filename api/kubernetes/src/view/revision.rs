@@ -146,7 +146,7 @@ impl World {
             let tasks = self.0.tasks_of(service.id);
             let newest = self.revisions(deployment, owner.namespace(), owner.name()).pop()?.0;
             let is_newest = newest.id == document.id;
-            // Tasks created by an earlier release lack the label and count towards the newest revision.
+            // Tasks without the label count towards the newest revision.
             let of_task = |task: &Task| task.service_labels.get(TEMPLATE_LABEL).map_or(is_newest, |of| of == hash);
             let (own, others): (Vec<Task>, Vec<Task>) = tasks.into_iter().partition(of_task);
             let counts = Counts::of(&service, &own, service.iteration());

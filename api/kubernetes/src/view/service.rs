@@ -52,10 +52,10 @@ impl World {
         let mut object = meta::stored(document);
         let mut selected = self.selected(document.namespace(), &object["spec"]["selector"]);
         if Self::needs_address(&object) {
-            // The fixed address does not lead to pods of the first model.
-            let of_first_model = selected.iter().find(|service| PodDetails::of_task(&service.spec.task).is_none());
+            // The fixed address does not lead to pods of the Docker model.
+            let of_docker_model = selected.iter().find(|service| PodDetails::of_task(&service.spec.task).is_none());
             let fixed = Self::address_of(&object).map(|address| address.to_string());
-            let address = of_first_model.and_then(|service| address(service)).or(fixed);
+            let address = of_docker_model.and_then(|service| address(service)).or(fixed);
             object["spec"]["clusterIP"] = json!(address.clone().unwrap_or_default());
             object["spec"]["clusterIPs"] = address.iter().map(|address| json!(address)).collect();
         }
@@ -67,7 +67,7 @@ impl World {
         }
         let Some(service) = selected.first() else { return object };
         let kind = object["spec"]["type"].as_str().unwrap_or_default().to_owned();
-        // Earlier releases left the choice of a node port to the workload. The planner stores what is shown here.
+        // A stored Service without node ports has those of its workload. The planner stores what is shown here.
         for port in object["spec"].get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten() {
             let target = port["targetPort"].as_u64().or_else(|| port["port"].as_u64());
             let is_named = port["targetPort"].is_string();

@@ -1,7 +1,6 @@
 //! Checks a configuration of webhooks that is written, beyond the rules of its single fields.
 
 use serde_json::{Value, json};
-use skep_proto::model::feature::Feature;
 use url::Url;
 
 use super::VERSIONS;
@@ -10,12 +9,11 @@ use crate::custom::rules::check_condition;
 use crate::kinds::known;
 use crate::names::is_subdomain;
 use crate::schema::rules::Causes;
-use crate::view::World;
 
 /// As in Kubernetes.
 const MAX_CONDITIONS: usize = 64;
 
-pub fn configuration(world: &World, object: &Value, causes: &mut Causes) {
+pub fn configuration(object: &Value, causes: &mut Causes) {
     let webhooks = match crate::types::read::<Configuration>(object) {
         Ok(read) => read.webhooks,
         Err(error) => return causes.invalid("webhooks", &object["webhooks"], error),
@@ -36,7 +34,7 @@ pub fn configuration(world: &World, object: &Value, causes: &mut Causes) {
                 "must be between 1 and 30 seconds",
             );
         }
-        client(world, &path, &hook.client_config, ("admissionReviewVersions", &hook.admission_review_versions), causes);
+        client(&path, &hook.client_config, ("admissionReviewVersions", &hook.admission_review_versions), causes);
         let mut refuse = |field: &str, why: &str| {
             causes.add(format_args!("{path}.{field}"), format_args!("Forbidden: the webhook {name} {why}"))
         };
@@ -63,16 +61,7 @@ pub fn configuration(world: &World, object: &Value, causes: &mut Causes) {
 }
 
 /// What admission and conversion webhooks have in common.
-pub fn client(
-    world: &World,
-    path: &str,
-    config: &ClientConfig,
-    (field, versions): (&str, &[String]),
-    causes: &mut Causes,
-) {
-    if !world.managers_support(Feature::Webhooks) {
-        causes.add(path, "Forbidden: a manager runs a release that calls no webhooks: upgrade all managers first");
-    }
+pub fn client(path: &str, config: &ClientConfig, (field, versions): (&str, &[String]), causes: &mut Causes) {
     if !versions.iter().any(|one| VERSIONS.contains(&one.as_str())) {
         causes.add(format_args!("{path}.{field}"), "Required value: must include at least one of v1, v1beta1");
     }

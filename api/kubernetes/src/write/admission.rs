@@ -89,9 +89,9 @@ pub fn admit(
 ) -> Result<Vec<String>, Refusal> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let invalid = |field: &str, text: String| Err(Refusal::invalid(kind, name, &[(field.to_owned(), text)]));
-    let is_new_kind = matches!(kind.kind, "NetworkPolicy" | "PersistentVolume");
-    if is_new_kind && world.pod_subnet().is_none() {
-        let text = "needs release 0.3.0 on all nodes, and a free subnet for pods in the cluster's address pools";
+    let needs_pod_network = matches!(kind.kind, "NetworkPolicy" | "PersistentVolume");
+    if needs_pod_network && world.pod_subnet().is_none() {
+        let text = "needs a free subnet for pods in the cluster's address pools";
         return invalid("kind", format!("{} {text}", kind.kind));
     }
     let mut causes = Causes::default();
@@ -163,8 +163,8 @@ pub fn admit(
     }
 }
 
-/// Checks what Kubernetes checks. What was wrong in `old` too is let pass, since an earlier release may have stored it.
-/// Returns warnings.
+/// Checks what Kubernetes checks. What was wrong in `old` too is let pass, so that a stored object can always be
+/// changed. Returns warnings.
 pub fn validate(world: &World, kind: &Kind, old: Option<&Value>, object: &Value, causes: &mut Causes) -> Vec<String> {
     let by_rules = |object: &Value| {
         let mut found = Causes::default();
@@ -186,7 +186,7 @@ pub fn validate(world: &World, kind: &Kind, old: Option<&Value>, object: &Value,
         None => check_name(kind, &object["metadata"]["name"], causes),
     }
     if matches!(kind.kind, MUTATING | VALIDATING) {
-        crate::webhook::check::configuration(world, object, causes);
+        crate::webhook::check::configuration(object, causes);
     }
     if kind.kind == DEFINITION {
         custom::admission::check(world, old, object, causes);

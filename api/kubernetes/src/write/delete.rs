@@ -15,7 +15,6 @@ use crate::collector::deletion::Deletion;
 use crate::kinds::{Class, known};
 use crate::metadata::{Metadata, ORPHAN};
 use crate::options::{DeleteOptions, Propagation};
-use crate::planner::released;
 use crate::refusal::Refusal;
 use crate::request::Target;
 use crate::selector::{Selector, matches_label_selector};
@@ -146,20 +145,15 @@ fn orphans(document: &Document, propagation: Option<Propagation>) -> bool {
 }
 
 fn stored(world: &World, target: &Target, document: &Document, mut deletion: Deletion) -> Vec<Write> {
-    let mut writes = Vec::new();
-    // A leader of an earlier release would not finish the deletion.
-    let propagation = deletion.propagation.take_if(|_| !world.has_life_cycle() || target.kind.kind == "Namespace");
-    let service =
-        world.service_of(document).filter(|_| propagation == Some(Propagation::Orphan) && target.kind.kind != "Pod");
-    writes.extend(
-        service.map(|service| Write::UpdateService(service.id, service.meta.version, Box::new(released(&service)))),
-    );
-    match deletion.step(world, document) {
-        Some(Step::Put(draft)) => writes.push(Write::Put(draft.into_document())),
-        Some(_) => writes.push(Write::RemoveDocument(document.id, document.meta.version)),
-        None => {}
+    if target.kind.kind == "Namespace" {
+        // Its objects go with it, whatever the client asks for.
+        deletion.propagation = None;
     }
-    writes
+    match deletion.step(world, document) {
+        Some(Step::Put(draft)) => vec![Write::Put(draft.into_document())],
+        Some(_) => vec![Write::RemoveDocument(document.id, document.meta.version)],
+        None => Vec::new(),
+    }
 }
 
 fn answered(target: &Target, writes: Vec<Write>, live: Value, warnings: Vec<String>) -> Decision {

@@ -59,7 +59,7 @@ fn guest_pod(world: &World, target: &Target, host: &Value, mut container: Value)
         return Err("volumeMounts is not supported by skep: use --target, and the path /proc/1/root".to_owned());
     }
     if world.pod_subnet().is_none() {
-        return Err("ephemeral containers need release 0.3.0 on all nodes".to_owned());
+        return Err("ephemeral containers need a free subnet for pods in the cluster's address pools".to_owned());
     }
     let pod = world.pod_task(target.namespace(), target.name());
     let pod = pod.filter(|pod| matches!(pod.task.status.state, TaskState::Starting | TaskState::Running));

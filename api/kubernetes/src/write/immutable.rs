@@ -13,7 +13,7 @@ pub fn check(kind: &Kind, old: &Value, object: &Value, causes: &mut Causes) {
     let is_frozen = matches!(kind.kind, "ConfigMap" | "Secret") && old["immutable"] == true;
     let frozen = ["/data", "/binaryData", "/immutable"].iter().filter(|_| is_frozen);
     for field in fields(kind.kind).iter().chain(frozen) {
-        // Earlier releases set `completions` of every Job.
+        // A stored Job may have `completions` although its manifest has none.
         let is_dropped = *field == "/spec/completions" && object.pointer(field).is_none();
         if essence(old.pointer(field)) != essence(object.pointer(field)) && !is_dropped {
             causes.add(

@@ -29,7 +29,6 @@ pub fn decide(world: &World, target: &Target, change: &Change, options: &WriteOp
     let kind = &target.kind;
     match kind.kind {
         "Node" => node::decide(world, target, change, options),
-        DEFINITION if !world.has_life_cycle() => Err(Refusal::needs_upgrade("a CustomResourceDefinition")),
         _ => stored(world, target, change, options),
     }
 }

@@ -64,9 +64,6 @@ pub fn record(
     if !is_same(&live["spec"], &object["spec"]) {
         return Err(Refusal::forbidden(format!("pods \"{name}\" belongs to its workload: change the template there")));
     }
-    if !world.has_life_cycle() {
-        return Err(Refusal::needs_upgrade("a change of a workload's pod"));
-    }
     let mut causes = Causes::default();
     admission::validate(world, kind, Some(live), &object, &mut causes);
     if !causes.0.is_empty() {

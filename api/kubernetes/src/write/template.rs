@@ -1,6 +1,6 @@
 //! Keeps the stored form of a pod template that a write does not change.
 //!
-//! Clients see templates with all defaults, and send them back so. Earlier releases stored fewer, and the name of a
+//! Clients see templates with all defaults, and send them back so. A stored one may have fewer, and the name of a
 //! revision is the hash of what is stored: another form would be another revision, and replace the pods.
 
 use serde_json::Value;

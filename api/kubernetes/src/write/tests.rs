@@ -377,8 +377,8 @@ async fn an_operator_undoes_a_change_of_hidden_values() {
 
 #[tokio::test]
 async fn an_admin_who_takes_over_a_service_is_told_what_it_loses() {
-    // The manifest that is shown for a pod of this release has its user.
-    let mut cluster = shop_in(Cluster::with_earlier_node()).await;
+    // The manifest that is shown for a pod of the Kubernetes model has its user.
+    let mut cluster = shop_in(Cluster::without_pod_network()).await;
     let (uri, config) = (format!("{}?force=true", WEB.replace("web", "db")), json!({"spec": {"minReadySeconds": 3}}));
     let apply = "PATCH application/apply-patch+yaml";
     assert_eq!(send(&cluster, Role::Operator, apply, &uri, &config).await.unwrap_err().code, 403);
@@ -432,7 +432,7 @@ async fn a_misspelt_setting_is_a_warning_and_a_misspelt_guard_is_refused() {
     let refused = send(&cluster, Role::Admin, MERGE, WEB, &open).await.map(drop).map_err(|refusal| refusal.code);
     assert_eq!(refused, Err(422));
 
-    // As an earlier release has stored it.
+    // A stored object may have it all the same.
     let mut stored = example(known("Deployment"), "web");
     crate::patch::merge(&mut stored, &open);
     cluster.put(stored);

@@ -1,4 +1,4 @@
-//! Manifests under `skep apply`, for a cluster whose nodes all run the second model of pods.
+//! Manifests under `skep apply`, for a cluster that has the network of pods.
 
 use serde_json::{Value, json};
 use skep_core::apply::plan::{Observed, plan, remembered};
@@ -112,12 +112,7 @@ fn a_manifest_makes_the_same_pod_as_under_kubectl() {
         let mut problems = crate::Problems::new();
         let nodes = crate::yaml::parse(problems.file("", &text), &text, &mut problems);
         let objects = Vec::from_iter(nodes.into_iter().filter(|node| !node.is_null()).flat_map(items).map(in_stack));
-        let known = ClusterContext {
-            subnet: cluster.subnet,
-            has_life_cycle: true,
-            has_host_relays: true,
-            ..ClusterContext::default()
-        };
+        let known = ClusterContext { subnet: cluster.subnet, ..ClusterContext::default() };
         let stored = super::objects::read_with("demo", &Vec::from_iter(&objects), known);
         let files = Vec::from_iter(objects.iter().map(Value::to_string)).join("\n---\n");
         let applied = read(&files, &cluster, &[]);
@@ -206,12 +201,12 @@ fn a_config_map_of_a_later_file_is_rolled_out_and_the_pod_keeps_its_address() {
 }
 
 #[test]
-fn pods_of_an_earlier_release_stay_until_they_are_replaced_anyway() {
+fn pods_of_the_docker_model_stay_until_they_are_replaced_anyway() {
     let plain = SHOP.replace("      shareProcessNamespace: true\n", "");
     let (without_policy, _) = plain.split_once("---\napiVersion: networking").unwrap();
     let earlier = format!("{without_policy}---\n{}", &plain[plain.find("apiVersion: apps/v1").unwrap()..]);
     let (_, observed) = apply(&read(&earlier, &StackContext::default(), &[]), Observed::default(), &[]);
-    let cluster = with_web(Model::First);
+    let cluster = with_web(Model::Docker);
     let (again, _) = apply(&read(&earlier, &cluster, &[]), observed.clone(), &[]);
     assert_eq!(Shown(&again).to_string(), "stack demo: no changes\n");
 
@@ -258,7 +253,11 @@ fn an_export_has_the_policies_and_changes_nothing() {
         networks: observed.networks.iter().map(|(name, seen)| (name.clone(), seen.spec.to_json())).collect(),
         files: observed.files.iter().filter_map(exported).collect(),
         objects: observed.last.as_ref().unwrap().objects.clone(),
-        cluster: with_web(Model::Second { shared_first: true, has_life_cycle: true, has_host_relay: true }),
+        cluster: with_web(Model::Kubernetes {
+            has_shared_address: true,
+            has_termination_messages: true,
+            has_host_relay: true,
+        }),
     };
     let text = super::export::export(&from).unwrap_or_else(|why| panic!("{why}")).text;
     for part in ["kind: NetworkPolicy", "defaultMode: 288", "containerPort: 8080"] {
@@ -287,9 +286,9 @@ fn the_lost_guard_of_an_ingress_of_another_class_gets_a_warning() {
 }
 
 #[test]
-fn a_pod_of_an_earlier_release_warns_that_it_may_run_as_root() {
+fn a_pod_of_the_docker_model_warns_that_it_may_run_as_root() {
     let text = SHOP.replace("shareProcessNamespace: true", "securityContext: {runAsNonRoot: true}");
-    let warnings = read(&text, &with_web(Model::First), &[]).warnings;
+    let warnings = read(&text, &with_web(Model::Docker), &[]).warnings;
     assert!(warnings.concat().contains("runAsNonRoot without runAsUser"), "{warnings:?}");
     assert_eq!(warnings_with("runAsNonRoot", &text), 0);
 }

@@ -167,13 +167,13 @@ impl Build<'_> {
             .collect();
         selected.extend(services.iter().map(|(index, _)| *index));
         let services: Vec<&Service> = services.into_iter().map(|(_, service)| service).collect();
-        let is_second = context.has_details();
+        let has_details = context.has_details();
         let is_cut_off = pod.host_network && !context.has_host_relay();
-        let services = if is_second && is_cut_off { unreached(&services, meta, problems) } else { services };
-        let (mut endpoint, names) = endpoint_and_names(workload, &services, (&pod, is_second), problems);
+        let services = if has_details && is_cut_off { unreached(&services, meta, problems) } else { services };
+        let (mut endpoint, names) = endpoint_and_names(workload, &services, (&pod, has_details), problems);
         self.pods.push(super::namespace::workload(workload, &name, &pod, &context));
         let routes = self.frontends(&name, &services, Some(&pod));
-        if is_second && !is_cut_off {
+        if has_details && !is_cut_off {
             let kept = frontends::kept(self.objects, &name, &services);
             kept.iter().for_each(|service| self.frontends.add_ports(service, &name));
             let ports = endpoint_and_names(workload, &kept, (&pod, true), problems).0.ports;
@@ -243,8 +243,8 @@ impl Build<'_> {
         spec.annotations.labels.extend(routes);
         normalise_service(spec);
         order::remove_labels(&mut spec.annotations.labels);
-        // What earlier releases applied stays as it was.
-        let has_order = known.is_current() && (known.is_api || context.has_details());
+        // Under `skep apply`, pods of the Docker model have no order.
+        let has_order = known.has_pod_network() && (known.is_api || context.has_details());
         spec.order = has_order.then_some(Self::order(context, has_order, problems));
         if let Some(order) = &mut spec.order {
             // An annotation has given it Docker's settings.

@@ -43,7 +43,7 @@ pub fn warn(objects: &Objects, (services, pods): (&[StackService], &[namespace::
             built.warn_of_raw_sockets(problems);
         }
     }
-    if objects.known.is_current() {
+    if objects.known.has_pod_network() {
         for service in objects.services.iter().filter(|service| service.service_type != ServiceType::Headless) {
             warn_of_named_ports(service, &all, problems);
         }

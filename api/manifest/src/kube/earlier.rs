@@ -9,7 +9,7 @@
 //! before = objects of the last revision         -> earlier services
 //! whole  = objects not in the files + the files -> new services
 //! ```
-//! The content of Secrets is not stored, except for values that the first model copies into variables of services,
+//! The content of Secrets is not stored, except for values that the Docker model copies into variables of services,
 //! where they are visible anyway. Instead, an object names the secrets in the cluster that have its content (`skep.files`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,7 @@ pub fn read(
     let objects = objects_of(documents_of_others.iter().chain(&given), cluster, problems);
     let (whole, pods, _, frontends) = build::with_workloads(&objects, scope.stack, problems);
     let namespaces = cluster
-        .is_current()
+        .has_pod_network()
         .then(|| super::namespace::applied(&objects, scope.stack, &whole.services, pods, frontends));
     if !objects.policies.is_empty() {
         let nodes = Vec::from_iter(earlier.iter().map(|object| of_json(&object.document, SourceLocation::default())));
@@ -317,8 +317,9 @@ fn reread_secrets(
     problems: &mut Problems,
 ) -> Vec<Rc<Node>> {
     let documents: Vec<Value> = given.iter().map(|node| to_json(node)).collect();
-    let has_first_model = !cluster.is_current() || cluster.present.values().any(|pods| pods.model == Model::First);
-    let may_copy = |document: &&Value| has_first_model || document["metadata"]["annotations"].get(DEFAULTS).is_some();
+    let has_docker_model =
+        !cluster.has_pod_network() || cluster.present.values().any(|pods| pods.model == Model::Docker);
+    let may_copy = |document: &&Value| has_docker_model || document["metadata"]["annotations"].get(DEFAULTS).is_some();
     let mut wanted: BTreeSet<(String, String)> = shown_in_variables(documents.iter().filter(may_copy).cloned())
         .into_iter()
         .map(|(namespace, name, _)| (namespace, name))

@@ -26,9 +26,9 @@ pub struct ClusterContext {
     pub is_api: bool,
     /// The generations of the volumes of claims, by name. A claim that is not named has the first.
     pub generations: BTreeMap<String, u32>,
-    /// Of the network that all pods share; `None` while a node has a release without it.
+    /// Of the network that all pods share; `None` if the cluster's address pools have no room for it.
     pub subnet: Option<Ipv4Net>,
-    /// Of the stored workloads that have a service. The others get the second one if there is a subnet.
+    /// Of the stored workloads that have a service. The others get [`Model::Kubernetes`] if there is a subnet.
     pub models: BTreeMap<Key, Model>,
     /// The names in the stack of the stored workloads that cannot have their own.
     pub names: BTreeMap<Key, String>,
@@ -46,12 +46,6 @@ pub struct ClusterContext {
     pub routes: Vec<(RouteAddress, String)>,
     /// The routes of other namespaces and stacks that have forward-auth.
     pub authenticated: Vec<Route>,
-    /// Whether all managers have cluster version 14.
-    pub has_life_cycle: bool,
-    /// Whether all nodes can give a pod on their network a relay.
-    pub has_host_relays: bool,
-    /// A node has a release without the [filters](skep_proto::model::route::filters) of routes.
-    pub lacks_filters: bool,
     /// For each Service that may have backends although it selects no template: the name of a service without tasks,
     /// which then holds its published ports and routes.
     pub holders: BTreeMap<String, String>,
@@ -68,9 +62,9 @@ pub struct ClusterContext {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StackContext {
-    /// `None` while a node has a release that needs the first model.
+    /// See [`ClusterContext::subnet`].
     pub subnet: Option<Ipv4Net>,
-    /// See [`ClusterContext::has_host_relays`].
+    /// Always true from a manager. The client of 0.6.0 gives pods no relay without it.
     pub has_host_relays: bool,
     /// The services of the stack, by name.
     pub services: BTreeMap<String, PresentPods>,
@@ -83,20 +77,27 @@ pub struct PresentPods {
     pub images: BTreeSet<String>,
 }
 
-/// How a pod template becomes a task. A workload changes its model only when its pods are replaced anyway.
+/// How a pod template becomes a task. A workload changes its model only when its pods are replaced anyway, so the
+/// model of a workload that has a service is read from that service's spec.
+///
+/// Clients get it in the [`StackContext`], which fixes its names in JSON.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Model {
-    /// For pods that earlier releases made, and for exported services of Docker. Values are copied into the spec, or
-    /// into secrets and configs. The task is on its namespace's network.
-    First,
+    /// That of `skep.defaults: docker`. Values are copied into the spec, or into secrets and configs. The task is on
+    /// its namespace's network.
+    #[serde(rename = "First")]
+    Docker,
     /// The node resolves references to ConfigMaps and Secrets. The task has a token, and is on the shared network too.
-    Second {
-        /// The address on the shared network is the pod's. Pods of the first model could not reach that.
-        shared_first: bool,
-        /// Containers have termination messages, and the files with a bare pod's labels follow them.
-        has_life_cycle: bool,
+    #[serde(rename = "Second")]
+    Kubernetes {
+        /// The pod's address is the one on the shared network. Compose services and pods of [`Model::Docker`] cannot
+        /// reach that.
+        #[serde(rename = "shared_first")]
+        has_shared_address: bool,
+        /// Containers have termination messages, and the files with a bare pod's labels follow the labels.
+        #[serde(rename = "has_life_cycle")]
+        has_termination_messages: bool,
         /// With `hostNetwork`, the task has a [relay](skep_proto::model::TaskSpec::has_host_relay).
-        #[serde(default)]
         has_host_relay: bool,
     },
 }
@@ -114,40 +115,38 @@ impl ClusterContext {
         Self {
             subnet: stack.subnet,
             present: stack.services.clone(),
-            is_mixed: has_compose || stack.services.values().any(|present| present.model == Model::First),
-            has_life_cycle: true,
-            has_host_relays: stack.has_host_relays,
+            is_mixed: has_compose || stack.services.values().any(|present| present.model == Model::Docker),
             ..Self::default()
         }
     }
 
-    /// Whether the cluster runs the second model, and enforces policies.
-    pub fn is_current(&self) -> bool {
+    /// Without it, all pods have [`Model::Docker`], and there are no policies.
+    pub fn has_pod_network(&self) -> bool {
         self.subnet.is_some()
     }
 
     /// Only the API binds claims to PersistentVolumes.
     pub(super) fn binds_volumes(&self) -> bool {
-        self.is_api && self.is_current()
+        self.is_api && self.has_pod_network()
     }
 }
 
 impl Objects {
     pub(super) fn model(&self, workload: &Workload, stack: &str) -> Model {
         let known = &self.known;
-        if !known.is_current() || workload.meta.is_docker() {
-            return Model::First;
+        if !known.has_pod_network() || workload.meta.is_docker() {
+            return Model::Docker;
         }
-        let second = Model::Second {
-            shared_first: !known.is_mixed,
-            has_life_cycle: known.has_life_cycle,
-            has_host_relay: known.has_host_relays,
+        let for_new_pods = Model::Kubernetes {
+            has_shared_address: !known.is_mixed,
+            has_termination_messages: true,
+            has_host_relay: true,
         };
         if known.is_api {
             let key = (workload.kind.as_str().to_owned(), workload.meta.name.clone());
-            return known.models.get(&key).copied().unwrap_or(second);
+            return known.models.get(&key).copied().unwrap_or(for_new_pods);
         }
-        let Some(present) = known.present.get(&service_name(stack, &workload.meta)) else { return second };
+        let Some(present) = known.present.get(&service_name(stack, &workload.meta)) else { return for_new_pods };
         let problems = |model| {
             let (context, mut problems) = (Context::new(self, stack, workload, model), Problems::default());
             pod::read(&workload.template, &context, &mut Uses::default(), &mut problems);
@@ -156,14 +155,14 @@ impl Objects {
         let must_change = || {
             present.lacks_image_of(workload)
                 || !workload.needs_details.is_empty()
-                || problems(Model::First) > problems(second)
+                || problems(Model::Docker) > problems(for_new_pods)
         };
         match present.model {
-            Model::First if must_change() => second,
-            Model::Second { shared_first, has_life_cycle, has_host_relay: false }
+            Model::Docker if must_change() => for_new_pods,
+            Model::Kubernetes { has_shared_address, has_termination_messages, has_host_relay: false }
                 if present.lacks_image_of(workload) =>
             {
-                Model::Second { shared_first, has_life_cycle, has_host_relay: known.has_host_relays }
+                Model::Kubernetes { has_shared_address, has_termination_messages, has_host_relay: true }
             }
             model => model,
         }
@@ -183,7 +182,24 @@ impl PresentPods {
     }
 }
 
-/// Why a setting is refused without the second model.
-pub(super) const NEEDS_DETAILS: &str = "upgrade all nodes first; a workload with skep.defaults cannot have it";
-/// Why a pod on the node's network is cut off from the other pods.
-pub(super) const NEEDS_RELAY: &str = "upgrade all nodes, and then change the pod template";
+/// Why a setting is refused for a pod of [`Model::Docker`].
+pub(super) const NEEDS_DETAILS: &str =
+    "it needs a workload without skep.defaults, and a free subnet for pods in the cluster's address pools";
+/// How a pod on the node's network that has no relay gets one.
+pub(super) const NEEDS_RELAY: &str = "change the pod template, or under skep apply its image";
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_context_has_the_json_that_clients_read() {
+        let kubernetes =
+            Model::Kubernetes { has_shared_address: false, has_termination_messages: true, has_host_relay: true };
+        let switches = json!({"shared_first": false, "has_life_cycle": true, "has_host_relay": true});
+        assert_eq!(json!([Model::Docker, kubernetes]), json!(["First", {"Second": switches}]));
+        assert_eq!(json!(StackContext::of_any_cluster())["has_host_relays"], true);
+    }
+}

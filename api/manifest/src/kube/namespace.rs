@@ -64,14 +64,14 @@ pub fn applied(
     frontends: Frontends,
 ) -> BTreeMap<String, AppliedPods> {
     let mut all: BTreeMap<String, AppliedPods> = BTreeMap::new();
-    let mut of_first_model = Vec::new();
+    let mut of_docker_model = Vec::new();
     let mut needed =
         Vec::from_iter(objects.policies.iter().map(|(meta, _)| objects.namespace_of(stack, &meta.namespace)));
     for ((workload, service), pods) in objects.workloads.iter().zip(services).zip(pods) {
         let name = objects.namespace_of(stack, &workload.meta.namespace);
         match PodDetails::of_task(&service.spec.task) {
             Some(_) => needed.push(name.clone()),
-            None => of_first_model.push(workload),
+            None => of_docker_model.push(workload),
         }
         let applied =
             all.entry(name).or_insert_with(|| AppliedPods { stack: stack.to_owned(), ..AppliedPods::default() });
@@ -95,7 +95,7 @@ pub fn applied(
                 && own.selector.matches(&workload.template.meta.labels)
         };
         // These stay names of the workloads' own addresses, which take all ports.
-        let is_alias = of_first_model.iter().any(selects) || (needs_address && own.ports.is_empty());
+        let is_alias = of_docker_model.iter().any(selects) || (needs_address && own.ports.is_empty());
         if let Some(applied) = all.get_mut(&objects.namespace_of(stack, &own.meta.namespace)).filter(|_| !is_alias) {
             // Services of several namespaces may have one name.
             let is_here =

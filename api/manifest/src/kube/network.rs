@@ -104,8 +104,8 @@ impl Networks {
         namespace: &str,
         model: Model,
     ) -> Vec<NetworkAttachmentSpec> {
-        let (Model::Second { shared_first, .. }, Some(subnet)) = (model, self.subnet) else { return own };
-        let position = if shared_first && !self.dual.contains(namespace) { 0 } else { own.len() };
+        let (Model::Kubernetes { has_shared_address, .. }, Some(subnet)) = (model, self.subnet) else { return own };
+        let position = if has_shared_address && !self.dual.contains(namespace) { 0 } else { own.len() };
         own.insert(position, self.take_shared(subnet));
         own
     }

@@ -9,7 +9,7 @@ use skep_proto::model::{FileKind, Labels};
 use super::claim::{self, Claim};
 use super::class::{self, PROVISIONER};
 use super::data::{self, Data};
-use super::known::{ClusterContext, NEEDS_DETAILS};
+use super::known::ClusterContext;
 use super::meta;
 use super::service::{self, Service};
 use super::workload::{self, Kind, Workload};
@@ -41,11 +41,12 @@ pub struct Objects {
     pub autoscalers: Vec<super::autoscaler::Autoscaler>,
 }
 
+const NEEDS_SUBNET: &str = "it needs a free subnet for pods in the cluster's address pools";
 const GRANTS: &str = "rights are granted with kubectl or Helm";
 
 /// Kinds that are ignored, and why.
 const IGNORED: [(&str, &str); 12] = [
-    ("ServiceAccount", "pods get accounts when all nodes are upgraded"),
+    ("ServiceAccount", NEEDS_SUBNET),
     ("Role", GRANTS),
     ("RoleBinding", GRANTS),
     ("ClusterRole", GRANTS),
@@ -63,7 +64,7 @@ const GATEWAY_API: &str = "it lacks the Gateway API; use an Ingress";
 
 /// Kinds that are refused, with an alternative.
 const REFUSED: [(&str, &str); 6] = [
-    ("NetworkPolicy", NEEDS_DETAILS),
+    ("NetworkPolicy", NEEDS_SUBNET),
     ("Gateway", GATEWAY_API),
     ("HTTPRoute", GATEWAY_API),
     ("CustomResourceDefinition", "it has only the kinds of Kubernetes itself"),
@@ -118,11 +119,11 @@ impl Objects {
                 let meta = meta::read(metadata, location, true, problems);
                 self.autoscalers.extend(super::autoscaler::read(node, meta, problems));
             }
-            "NetworkPolicy" if self.known.is_current() => {
+            "NetworkPolicy" if self.known.has_pod_network() => {
                 let meta = meta::read(metadata, location, true, problems);
                 self.policies.push((meta, super::policy::read(node, problems)));
             }
-            "ServiceAccount" if self.known.is_current() => {
+            "ServiceAccount" if self.known.has_pod_network() => {
                 let meta = meta::read(metadata, location, true, problems);
                 if let Some(value) = node.get("automountServiceAccountToken") {
                     self.automounts
@@ -172,7 +173,7 @@ impl Objects {
             "Service" => {
                 let is_double =
                     self.services.iter().any(|known| (&known.meta.namespace, &known.meta.name) == (&key.0, &key.1));
-                self.services.push(service::read(node, meta, self.known.is_current(), problems));
+                self.services.push(service::read(node, meta, self.known.has_pod_network(), problems));
                 is_double
             }
             "PersistentVolumeClaim" => {

@@ -64,7 +64,7 @@ pub fn read_with(stack: &str, objects: &[&Value], known: ClusterContext) -> Read
         found.read(&to_node(object, (file, is_job), &mut String::new(), &mut fields), &mut problems);
     }
     let (mut parts, workloads, routes, frontends) = build::with_workloads(&found, stack, &mut problems);
-    if found.known.is_current() {
+    if found.known.has_pod_network() {
         super::ports::settle(&mut parts.services, &found.known);
     }
     let mut frontends = frontends.settled(&parts.services);

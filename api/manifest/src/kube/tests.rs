@@ -31,7 +31,7 @@ fn unsupported_settings_are_refused_with_advice() {
         (container("        resources: {limits: {x.y/z: 1}, requests: {x.y/z: 2}}\n"), "must be equal"),
         (container("        resources: {limits: {hugepages-2Mi: 1}}\n"), "hugepages-2Mi is not supported"),
         (container("        resources: {limits: {memory: lots}}\n"), "a quantity like"),
-        (container("      hostPID: true\n"), "upgrade all nodes first"),
+        (container("      hostPID: true\n"), "a workload without skep.defaults"),
         (container("      volumes: [{name: v, csi: {driver: x}}]\n"), "use a claim, hostPath or nfs"),
         (container("      restartPolicy: Never\n"), "restartPolicy of a Deployment is Always"),
         (deployment("      containers: []\n"), "at least one container"),

@@ -118,11 +118,11 @@ async fn the_collector_stays_awake_until_the_planner_has_dealt_with_the_service(
 }
 
 #[tokio::test]
-async fn orphaned_pods_of_an_earlier_release_are_adopted_without_a_restart() {
+async fn orphaned_pods_of_the_docker_model_are_adopted_without_a_restart() {
     for kind in ["StatefulSet", "Deployment", "DaemonSet", "ReplicaSet", "ReplicationController"] {
-        let mut cluster = shop_in(Cluster::with_earlier_node()).await;
+        let mut cluster = shop_in(Cluster::without_pod_network()).await;
         create(&mut cluster, kind, "old", &[], &[]).await;
-        cluster.upgrade();
+        cluster.allow_pod_network();
         let task = cluster.service("shop_old").unwrap().spec.task.clone();
         accepted(&mut cluster, "DELETE", &format!("{}/old", collection(known(kind))), policy("Orphan")).await;
         assert_eq!(get(&cluster, kind, "old"), Value::Null, "{kind}");

@@ -1,4 +1,4 @@
-//! Validation, defaults and node ports, also of what earlier releases stored.
+//! Validation, defaults and node ports, also of stored objects that lack them.
 
 use super::*;
 
@@ -76,9 +76,9 @@ async fn a_stale_version_conflicts_in_any_kind_of_patch() {
 
 #[tokio::test]
 async fn a_node_port_belongs_to_its_service() {
-    // A pod of an earlier release cannot pass its port on to the pods of another workload.
-    let mut cluster = shop_in(Cluster::with_earlier_node()).await;
-    cluster.upgrade();
+    // A pod of the Docker model cannot pass its port on to the pods of another workload.
+    let mut cluster = shop_in(Cluster::without_pod_network()).await;
+    cluster.allow_pod_network();
     let service = |app: &str| json!({"metadata": {"name": "a"}, "spec": {"type": "NodePort", "selector": {"app": app}, "ports": [{"port": 80}]}});
     let number = |service: &Value| service["spec"]["ports"][0]["nodePort"].as_u64();
     let port = number(&accepted(&mut cluster, "POST", SERVICES, service("none")).await).unwrap();
@@ -98,7 +98,7 @@ async fn a_node_port_belongs_to_its_service() {
 }
 
 #[tokio::test]
-async fn a_node_port_that_an_earlier_release_left_to_the_workload_is_kept() {
+async fn a_stored_service_without_a_node_port_keeps_that_of_its_workload() {
     let mut cluster = shop().await;
     cluster.core.paused = vec!["allocator"];
     cluster.publish("shop_web", 80, 30_007);

@@ -17,7 +17,7 @@ impl Writer<'_> {
     pub fn applied(&mut self, spec: &ServiceSpec) -> Option<Value> {
         let (from, name) = (self.from, &spec.annotations.name);
         PodDetails::of_task(&spec.task)?;
-        from.cluster.services.get(name).filter(|present| present.model != Model::First)?;
+        from.cluster.services.get(name).filter(|present| present.model != Model::Docker)?;
         let object = from.objects.iter().find(|object| object.service.as_ref() == Some(name))?;
         let (kind, namespace, _) = object.key();
         for config in spec.task.containers.iter().flat_map(|container| &container.configs) {

@@ -49,7 +49,7 @@ pub struct Options {
     pub has_tls: bool,
     /// Plain requests are redirected even for hosts without TLS.
     pub forces_https: bool,
-    /// Why a guard has no effect. Earlier releases have accepted it.
+    /// Why a guard has no effect. A stored Ingress may have such a guard.
     pub ignored_guard: String,
 }
 

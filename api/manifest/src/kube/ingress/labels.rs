@@ -27,7 +27,6 @@ pub struct Routes<'a> {
     ingresses: Vec<(&'a Ingress, Vec<Entry<'a>>)>,
     /// The secrets that they use, by name.
     files: BTreeMap<String, DeclaredFile>,
-    lacks_filters: bool,
 }
 
 struct Entry<'a> {
@@ -84,7 +83,7 @@ impl<'a> Routes<'a> {
             (ingress, rules.filter(|(_, rule)| !ingress.is_foreign || would_fall_through(rule)).map(entry).collect())
         };
         let ingresses = objects.ingresses.iter().map(&mut entries).collect();
-        Self { ingresses, files: resolver.files, lacks_filters: objects.known.lacks_filters }
+        Self { ingresses, files: resolver.files }
     }
 
     /// The labels for the routes to these Services, and the secrets that they name. A holder has no `pod`.
@@ -122,11 +121,6 @@ impl<'a> Routes<'a> {
                     labels.extend(ingress.route(entry.rule, &entry.name, port).into_iter().chain(own.clone()));
                 }
             }
-        }
-        // The store would refuse the workload's service. They take effect when the upgrade is complete.
-        let is_filter = |option| route::filters::is_option(&format!("{ROUTE_LABEL}.{option}"));
-        if self.lacks_filters {
-            labels.retain(|key, _| !key.rsplit_once('.').is_some_and(|(_, option)| is_filter(option.to_owned())));
         }
         let files = BTreeSet::from_iter(route::secrets(&labels)).into_iter().filter_map(|name| self.files.get(name));
         let files = files.cloned().collect();
@@ -212,13 +206,9 @@ impl<'a> Resolver<'a> {
         };
         let labels = self.labels((ingress, main), rule, name, problems)?;
         let whole = ingress.route(rule, name, 80).into_iter().chain(labels.clone()).collect();
-        let routes = route::read(&whole)
+        route::read(&whole)
             .inspect_err(|why| problems.add_missing(rule.location, why))
             .map_err(|error| error.to_string())?;
-        if self.objects.known.lacks_filters && routes.iter().any(|own| own.forward_auth().is_some() || own.needs_dns())
-        {
-            return Err("auth-url and certificates for wildcards need this release on all nodes".into());
-        }
         Ok((port, labels))
     }
 

@@ -144,7 +144,7 @@ pub fn read(
             "stdinOnce" if context.objects.known.is_api => {}
             "tty" => container.tty = boolean(value, "tty", problems),
             "env" | "envFrom" | "ports" | "resources" | "securityContext" => {}
-            "terminationMessagePath" | "terminationMessagePolicy" if context.has_life_cycle() => {}
+            "terminationMessagePath" | "terminationMessagePolicy" if context.has_termination_messages() => {}
             _ => UNREAD_KEYS.report(field, problems),
         }
     }
@@ -155,7 +155,7 @@ pub fn read(
         &mut container,
         problems,
     );
-    if context.has_life_cycle() {
+    if context.has_termination_messages() {
         super::details::of(&mut container).termination = Some(termination_message(node, problems));
     }
     if container.name.is_empty() || container.image.is_empty() {

@@ -52,11 +52,11 @@ impl<'a> Context<'a> {
         let pod_name = match (workload.kind, model) {
             (Kind::StatefulSet, _) => format!("{name}-{ORDINAL}"),
             (Kind::Pod, _) => name.clone(),
-            (_, Model::First) => "{{.Task.Name}}".to_owned(),
-            (_, Model::Second { .. }) => format!("{}-{{{{.Task.ShortID}}}}", name_prefix(name)),
+            (_, Model::Docker) => "{{.Task.Name}}".to_owned(),
+            (_, Model::Kubernetes { .. }) => format!("{}-{{{{.Task.ShortID}}}}", name_prefix(name)),
         };
         let mut added = match workload.kind {
-            _ if model == Model::First => Vec::new(),
+            _ if model == Model::Docker => Vec::new(),
             Kind::StatefulSet => vec![(POD_NAME_LABEL, pod_name.as_str()), (POD_INDEX_LABEL, ORDINAL)],
             Kind::Job => vec![("batch.kubernetes.io/job-name", name.as_str()), ("job-name", name)],
             _ => Vec::new(),
@@ -78,7 +78,7 @@ impl<'a> Context<'a> {
 
     /// Whether the containers get [`PodDetails`](skep_proto::model::kube::details::PodDetails).
     pub fn has_details(&self) -> bool {
-        self.model != Model::First
+        self.model != Model::Docker
     }
 
     /// See [`super::attach`].
@@ -96,14 +96,19 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// See [`Model::Second`].
-    pub fn has_life_cycle(&self) -> bool {
-        matches!(self.model, Model::Second { has_life_cycle: true, .. })
+    /// See [`Model::Kubernetes`].
+    pub fn has_termination_messages(&self) -> bool {
+        matches!(self.model, Model::Kubernetes { has_termination_messages: true, .. })
     }
 
-    /// See [`Model::Second`].
+    /// Whether the node updates the files that have the pod's labels and annotations.
+    pub fn follows_metadata(&self) -> bool {
+        self.workload.kind == Kind::Pod && self.objects.known.is_api && self.has_termination_messages()
+    }
+
+    /// See [`Model::Kubernetes`].
     pub fn has_host_relay(&self) -> bool {
-        matches!(self.model, Model::Second { has_host_relay: true, .. })
+        matches!(self.model, Model::Kubernetes { has_host_relay: true, .. })
     }
 
     /// The namespace that the pods see.

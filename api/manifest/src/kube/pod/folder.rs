@@ -6,7 +6,6 @@ use skep_proto::model::kube::details::{ACCOUNT_FOLDER, DataRef, Folder, PodField
 use super::files::{self, MODE, key_to_path, mode, relative};
 use super::{Context, env};
 use crate::decode::{boolean, entries, items, parsed, text, unknown_key};
-use crate::kube::workload::Kind;
 use crate::problem::Problems;
 use crate::yaml::{Entry, Node};
 
@@ -55,10 +54,7 @@ pub fn read(field: &Entry, default: u32, context: &Context<'_>, problems: &mut P
                 let value = String::from_utf8_lossy(&file.content?.0).into_owned();
                 let may_change =
                     ["metadata.labels", "metadata.annotations"].iter().any(|path| file.field.starts_with(path));
-                let is_followed = may_change
-                    && context.workload.kind == Kind::Pod
-                    && context.has_life_cycle()
-                    && context.objects.known.is_api;
+                let is_followed = may_change && context.follows_metadata();
                 let field = is_followed.then(|| PodField { pod: context.owner.name.clone(), path: file.field });
                 Some(Projection { path: file.path, mode: file.mode, value, field, ..Projection::default() })
             };

@@ -142,8 +142,8 @@ const UNREAD_KEYS: UnreadKeys<'_> = UnreadKeys {
         ("os", "use nodeSelector with kubernetes.io/os"),
     ],
     ignored: &[
-        ("serviceAccountName", "pods get accounts when all nodes are upgraded"),
-        ("serviceAccount", "pods get accounts when all nodes are upgraded"),
+        ("serviceAccountName", NEEDS_DETAILS),
+        ("serviceAccount", NEEDS_DETAILS),
         ("priorityClassName", "no task is ended to make room for another"),
         ("priority", "no task is ended to make room for another"),
         ("preemptionPolicy", "no task is ended to make room for another"),

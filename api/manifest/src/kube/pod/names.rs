@@ -5,7 +5,7 @@ use skep_proto::model::TaskSpec;
 use super::{Context, name_prefix};
 use crate::kube::workload::Kind;
 
-/// The name of a pod of the first model, which is not a DNS label.
+/// The name of a pod of the Docker model, which is not a DNS label.
 const TASK_NAME: &str = "{{.Task.Name}}";
 
 /// Gives pods a name that is a DNS label, and exposes the same name inside them.

@@ -28,7 +28,7 @@ pub fn avoided(affinity: &Node, context: &Context<'_>) -> Vec<WeightedTerm> {
         .collect()
 }
 
-/// `None` for one that cannot be read. That is no error, because earlier releases have accepted it.
+/// `None` for one that cannot be read. That is no error, because stored workloads may have such a term.
 pub fn preference(item: &Node, context: &Context<'_>) -> Option<WeightedTerm> {
     let mut problems = Problems::default();
     let term = read(item.get("podAffinityTerm")?, context, &mut problems);

@@ -94,7 +94,7 @@ pub struct Workload {
     pub order: Order,
     /// The pods of a Job have numbers.
     pub is_indexed: bool,
-    /// Settings that the first model of pods cannot have.
+    /// Settings that the Docker model of pods cannot have.
     pub needs_details: Vec<(&'static str, SourceLocation)>,
 }
 
@@ -201,7 +201,7 @@ fn pace(surge: Amount, unavailable: Amount, min_ready: Option<Duration>) -> Pace
     Pace { surge, unavailable, min_ready: min_ready.unwrap_or_default(), deadline: None, waits_out_failures: true }
 }
 
-/// The nearest settings of Docker, for its clients and for managers of earlier releases. `surge` is the number of
+/// The nearest settings of Docker, for its clients. `surge` is the number of
 /// additional pods, `missing` that of unavailable ones.
 fn rollout(surge: u64, missing: u64, monitor: Option<Duration>) -> UpdateConfig {
     let order = if surge > 0 { UpdateOrder::StartFirst } else { UpdateOrder::StopFirst };
