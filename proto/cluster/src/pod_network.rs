@@ -3,10 +3,9 @@
 use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
+use skep_proto::model::NetworkSpec;
 use skep_proto::model::addressing::overlap;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::{POD_NETWORK, halves, shared_network};
-use skep_proto::model::{NetworkSpec, NodeState};
 
 use crate::state::ClusterState;
 
@@ -15,8 +14,7 @@ const PREFERRED: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 15);
 /// The prefix length of the smallest subnet that is used.
 const SMALLEST: u8 = 24;
 
-/// The subnet that the network has, or is to get. `None` until all nodes can run pods on it, or if the cluster's pools
-/// have no room.
+/// The subnet that the network has, or is to get. `None` if the cluster's pools have no room.
 pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
     let (networks, nodes) = (state.networks(), state.nodes());
     if let Some(network) = networks.iter().find(|network| network.spec.annotations.name == POD_NETWORK) {
@@ -24,9 +22,6 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
         let IpNet::V4(subnet) = pool.subnet? else { return None };
         // A user's network of that name may give its containers the addresses of Services.
         return (pool.range == Some(halves(subnet)?.0.into())).then_some(subnet);
-    }
-    if !is_supported(state, Feature::PodDetails) {
-        return None;
     }
     let cluster = state.cluster()?;
     let allocated = networks.iter().flat_map(|network| &network.subnets).map(|subnet| subnet.subnet);
@@ -44,13 +39,6 @@ pub fn subnet(state: &dyn ClusterState) -> Option<Ipv4Net> {
         pools.clone().any(|pool| pool.prefix_len() + 2 <= PREFERRED.prefix_len() && pool.contains(&PREFERRED));
     let mut all = preferred.then_some(PREFERRED).into_iter().chain((PREFERRED.prefix_len()..=SMALLEST).flat_map(parts));
     all.find(|subnet| !used.iter().any(|other| overlap((*subnet).into(), *other)))
-}
-
-/// Whether the managers, and all nodes that can take a pod, have a feature.
-pub fn is_supported(state: &dyn ClusterState, feature: Feature) -> bool {
-    let nodes = state.nodes();
-    let mut present = nodes.iter().filter(|node| node.manager.is_some() || node.state != NodeState::Down).peekable();
-    present.peek().is_some() && present.all(|node| node.supports(feature))
 }
 
 /// What the planner of the Kubernetes API creates before it includes the first pods.

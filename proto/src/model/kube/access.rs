@@ -28,8 +28,7 @@ pub struct Access {
     /// `https://ADDRESS:PORT` of managers by name, this one first.
     pub servers: Vec<(String, String)>,
     pub server_name: String,
-    /// The one to which the token is limited; `name` is then that of its service account. Earlier releases ignore the
-    /// request for one.
+    /// The one to which the token is limited; `name` is then that of its service account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

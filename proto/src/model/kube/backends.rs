@@ -69,7 +69,7 @@ pub struct Pod {
     labels: Option<Labels>,
     /// On all networks that this node has.
     pub addresses: Vec<IpAddr>,
-    /// On the shared network, which pods of earlier releases lack.
+    /// On the shared network, which pods with Docker's defaults lack.
     pub address: Option<IpAddr>,
     mesh: Option<IpAddr>,
     serving: bool,

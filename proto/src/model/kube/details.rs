@@ -41,7 +41,7 @@ pub struct PodDetails {
     pub pod_affinity: Vec<PodTerm>,
     /// It does not start beside a pod of any of these, nor such a pod beside it.
     pub pod_anti_affinity: Vec<PodTerm>,
-    /// `None` for a pod whose template is older than cluster version 14.
+    /// A stored workload may lack it, and then gets it with its next template.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub termination: Option<TerminationMessage>,
 }

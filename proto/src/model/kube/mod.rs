@@ -1,5 +1,5 @@
 //! What managers and nodes know of Kubernetes' objects. The planner of the Kubernetes API derives all of it from
-//! manifests, since cluster version `Feature::PodDetails`.
+//! manifests.
 
 pub mod access;
 pub mod applied;

@@ -68,7 +68,7 @@ pub struct Workload {
     /// The Service below whose name the pods have their host names, or empty.
     pub subdomain: String,
     pub has_members: bool,
-    /// The pods that its pods prefer not to be beside. In the spec, this would replace the pods of earlier releases.
+    /// The pods that its pods prefer not to be beside. Adding it to the stored specs would replace their pods.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub avoids: Vec<WeightedTerm>,
     /// The pods are on their nodes' network, and their addresses are those of their relays.

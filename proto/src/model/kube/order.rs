@@ -1,5 +1,5 @@
 //! How the orchestrator treats the tasks of Kubernetes' workloads. It is a field of the service's spec beside
-//! the task's, so that a change replaces no task. Releases up to 0.3.0 know it only as labels.
+//! the task's, so that a change replaces no task. A stored spec may have it as labels instead.
 
 use std::time::Duration;
 
@@ -25,10 +25,9 @@ pub struct Order {
     pub deadline: Option<Duration>,
     /// A run of a job fails when more tasks than this have failed, in all slots together.
     pub failures: Option<u64>,
-    /// `None` for an update by Docker's settings. Stored since cluster version 16.
+    /// `None` for an update by Docker's settings.
     pub pace: Option<Pace>,
     /// Its tasks are behind a [frontend](super::backends::Frontend) of another service, so all nodes route to them.
-    /// Stored since cluster version 16.
     pub is_in_mesh: bool,
 }
 
@@ -104,7 +103,7 @@ pub fn remove_labels(labels: &mut Labels) {
     labels.retain(|key, _| !LABELS.contains(&key.as_str()));
 }
 
-/// Gives a spec the form that releases up to 0.3.0 store.
+/// Writes the order as labels. The digest that a workload's service stores is computed from this form.
 pub fn move_to_labels(spec: &mut ServiceSpec) {
     let Some(Order { members, partition, deadline, failures, .. }) = spec.order.take() else { return };
     let values = [

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::details::PodDetails;
 use super::selector::Selector;
-use crate::model::feature::Feature;
 use crate::model::{Labels, Node, NodeRole};
 use crate::platform::go_architecture;
 
@@ -89,9 +88,7 @@ impl PodDetails {
             let labels = labels(node);
             self.affinity.iter().any(|term| term.matches(&labels))
         };
-        node.supports(Feature::PodDetails)
-            && (self.affinity.is_empty() || has_affinity())
-            && !self.is_repelled(node, &[NO_SCHEDULE, NO_EXECUTE])
+        (self.affinity.is_empty() || has_affinity()) && !self.is_repelled(node, &[NO_SCHEDULE, NO_EXECUTE])
     }
 
     /// Whether the pod must leave the node.
