@@ -1,7 +1,7 @@
 //! The data in a task's status: why it failed or waits, and the state of each container of a pod.
 //!
-//! Decisions read these types. Their `Display` makes the sentences that clients and earlier releases get, and
-//! [`legacy`] is the only code that reads a sentence.
+//! Decisions read these types. Their `Display` makes the sentences that clients get, and [`legacy`] is the
+//! only code that reads a sentence.
 
 pub mod legacy;
 mod placement;

@@ -8,7 +8,7 @@ use crate::model::{TaskSpec, Timestamp};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodStatus {
     pub phase: TaskPhase,
-    /// In the order of the task's spec. The list of a 0.3.0 node may be shorter.
+    /// In the order of the task's spec. It may be shorter if it was read from a message.
     pub containers: Vec<PodContainerStatus>,
 }
 
@@ -21,13 +21,13 @@ pub enum TaskPhase {
     Unready,
     /// A container has ended, and waits for its restart.
     BackingOff,
-    /// A client has stopped the container of a task that restarts in place. Since cluster version 16.
+    /// A client has stopped the container of a task that restarts in place.
     Stopped,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodContainerStatus {
-    /// `None` from a 0.3.0 node, which reports only the phase of the whole pod.
+    /// `None` if it was read from a message, which has only the phase of the whole pod.
     pub state: Option<PodContainerState>,
     /// It runs, and its startup probe has succeeded.
     pub is_started: bool,
@@ -112,7 +112,7 @@ impl TaskPhase {
     }
 }
 
-/// The message of the task's status. Managers of 0.3.0 parse it, so its form is fixed.
+/// The message of the task's status. [`super::legacy::pod_status`] reads it, so its form is fixed.
 impl fmt::Display for PodStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.phase.as_str())?;

@@ -114,6 +114,11 @@ impl Reason {
         Self::Other { detail: detail.into() }
     }
 
+    /// The reason of a status that has an error text but no code; `None` for an empty text.
+    pub fn of_text(text: &str) -> Option<Self> {
+        (!text.is_empty()).then(|| Self::other(text))
+    }
+
     /// The same without free text, which may quote a program's output, a command or the value of an option.
     #[must_use]
     pub fn for_viewers(self) -> Self {

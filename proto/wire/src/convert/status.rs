@@ -1,5 +1,5 @@
-//! A task's status. It is sent with codes and with sentences, because releases up to 0.3.0 read and write only the
-//! sentences. Those are parsed where a code is absent, or unknown to this release.
+//! A task's status. It is sent with codes and with sentences. The sentence is read where a code is absent, or unknown
+//! to this release.
 
 use prost::Message as _;
 use skep_proto::model::status::{
@@ -110,9 +110,9 @@ pub fn encode_code<T: WireForm>(value: Option<&T>) -> Box<[u8]> {
     within_limit(value).map(|message| message.encode_to_vec().into()).unwrap_or_default()
 }
 
-/// The reason from the bytes of [`encode_code`], or else from its sentence.
+/// The reason from the bytes of [`encode_code`], or else its sentence as plain text.
 pub fn decode_reason(code: &[u8], sentence: &str) -> Option<Reason> {
-    stored(code).or_else(|| legacy::reason(sentence))
+    stored(code).or_else(|| Reason::of_text(sentence))
 }
 
 /// A pod's status from the bytes of [`encode_code`], or else from the task's message.
@@ -130,6 +130,20 @@ fn within_limit<T: WireForm>(value: Option<&T>) -> Option<T::Message> {
     value.map(T::Message::from).filter(|message| message.encoded_len() <= T::MAX_BYTES)
 }
 
+/// Clips the text that a node's reason quotes, so that the reason keeps its code within the size limit.
+fn clipped(mut reason: Reason) -> Reason {
+    if let Reason::BindSourceMissing { path: text }
+    | Reason::ImageUnavailable { detail: text, .. }
+    | Reason::StartFailed { detail: text, .. }
+    | Reason::Exited { detail: text, .. }
+    | Reason::Unhealthy { detail: text, .. } = &mut reason
+    {
+        let length = clip(text.as_str()).len();
+        text.truncate(length);
+    }
+    reason
+}
+
 fn received<T: WireForm>(message: Option<T::Message>) -> Option<T> {
     message.filter(|message| message.encoded_len() <= T::MAX_BYTES)?.try_into().ok()
 }
@@ -144,7 +158,7 @@ impl From<&TaskStatus> for wire::TaskStatus {
             error: clip(&status.error()).to_owned(),
             exit_code: *exit_code,
             host_ports: host_ports.to_wire(),
-            reason: within_limit(reason.as_ref()),
+            reason: within_limit(reason.clone().map(clipped).as_ref()),
             pod: within_limit(pod.as_ref()),
         }
     }
@@ -155,7 +169,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
     fn try_from(status: wire::TaskStatus) -> Result<Self, DecodeError> {
         let wire::TaskStatus { state, at, message, error, exit_code, host_ports, reason, pod } = status;
         let state = TaskState::from_wire(state).at("state")?;
-        // Earlier releases send texts of any length, and would send a refused one again in each session.
+        // A status on a node's disk may have texts of any length.
         let (message, error) = (clip(&message), clip(&error));
         let is_live = !state.is_terminal();
         let pod = received(pod).or_else(|| legacy::pod_status(message).filter(|_| is_live));
@@ -163,7 +177,7 @@ impl TryFrom<wire::TaskStatus> for TaskStatus {
             state,
             at: Timestamp(at),
             message: if is_live && pod.is_some() { String::new() } else { message.to_owned() },
-            reason: received(reason).or_else(|| legacy::reason(error)),
+            reason: received(reason).or_else(|| Reason::of_text(error)),
             pod,
             exit_code,
             host_ports: Vec::from_wire(host_ports).at("host_ports")?,

@@ -4,7 +4,6 @@ use super::*;
 
 const BIND: &str = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
 
-/// A status as 0.3.0 sends it, and keeps it on a node's disk.
 fn without_codes(state: TaskState, message: &str, error: &str) -> wire::TaskStatus {
     wire::TaskStatus { state: state.to_wire(), message: message.into(), error: error.into(), ..Default::default() }
 }
@@ -14,16 +13,16 @@ fn read(status: wire::TaskStatus) -> TaskStatus {
 }
 
 #[test]
-fn the_sentences_of_an_earlier_node_become_codes() {
+fn without_codes_a_reason_is_plain_text_and_a_pod_is_read_from_its_message() {
     let rejected = read(without_codes(TaskState::Rejected, "preparing", BIND));
-    assert_eq!(rejected.reason, Some(Reason::BindSourceMissing { path: "/srv/images".into() }));
+    assert_eq!(rejected.reason, Some(Reason::other(BIND)));
     assert_eq!((rejected.description().as_ref(), rejected.pod.as_ref()), ("preparing", None));
     let running = read(without_codes(TaskState::Running, "not ready", ""));
     assert_eq!((running.reason, running.pod), (None, Some(TaskPhase::Unready.into())));
 }
 
 #[test]
-fn an_earlier_manager_gets_the_sentences() {
+fn the_sentences_are_sent_beside_the_codes() {
     let restarted = PodContainerStatus { restarts: 1, ..Default::default() };
     let status = TaskStatus {
         message: "started".into(),
@@ -37,7 +36,7 @@ fn an_earlier_manager_gets_the_sentences() {
 
 #[test]
 fn a_code_counts_before_the_sentence() {
-    let reason = Reason::other(BIND);
+    let reason = Reason::BindSourceMissing { path: "/srv/images".into() };
     let status = wire::TaskStatus { reason: Some((&reason).into()), ..without_codes(TaskState::Rejected, "", BIND) };
     assert_eq!(read(status).reason.as_ref(), Some(&reason));
     assert_eq!(decode_reason(&encode_code(Some(&reason)), BIND), Some(reason));
@@ -61,6 +60,7 @@ fn a_code_of_a_later_release_leaves_its_sentence() {
 fn a_very_long_reason_is_clipped_and_keeps_its_code() {
     let reason = Some(Reason::BindSourceMissing { path: "/a".repeat(200_000) });
     let sent = wire::TaskStatus::from(&TaskStatus { reason, ..TaskStatus::new(TaskState::Rejected, Timestamp(0)) });
-    assert!(sent.encoded_len() < MAX_STATUS_TEXT + 100);
+    // The text is in the sentence and in the code.
+    assert!(sent.encoded_len() < 2 * MAX_STATUS_TEXT + 100);
     assert!(matches!(read(sent).reason, Some(Reason::BindSourceMissing { .. })));
 }
