@@ -45,7 +45,7 @@ fn image(world: &World) -> String {
 
 /// `web` runs its first generation. The second needs a missing Secret, and has this problem.
 fn with_problem(message: &str) -> World {
-    let mut world = World::new().with_manager().nodes(1).upgraded();
+    let mut world = World::new().with_manager().nodes(1);
     put_web(&mut world, 1, &json!([]));
     plan(&mut world);
     put_web(&mut world, 2, &json!([{"secretRef": {"name": "later"}}]));
