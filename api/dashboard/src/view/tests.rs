@@ -35,7 +35,11 @@ fn snapshot() -> Snapshot {
         let side = container.clone();
         spec.task.containers.push(side);
     });
-    service.failed(1, "m1", 1, 9).failed(1, "m1", 1, 5).task(1, "m1", TaskState::Running).waiting(2, BOLD);
+    service
+        .failed(1, "m1", 1, 9)
+        .failed(1, "m1", 1, 5)
+        .task(1, "m1", TaskState::Running)
+        .waiting(2, &Reason::other(BOLD));
     let overview = overview_of(&world.state(), &[]);
     let outputs: Outputs = [(world.services[0].id, vec![BOLD.to_owned()])].into();
     let findings = findings::find(&overview, &outputs);

@@ -114,14 +114,15 @@ fn too_large(overview: &Overview, service: &ServiceOverview, cause: String) -> D
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::sample::no_suitable_node;
     use skep_proto::model::task::{Reservations, Resources};
 
     use super::*;
     use crate::overview::testing::{Observed, Sample};
 
-    fn reason(world: &Sample, error: &str) -> Diagnosis {
+    fn reason(world: &Sample, filter: Filter, nodes: u64) -> Diagnosis {
         let overview = world.overview();
-        explain(&overview, &overview.services[0], &skep_proto::model::status::legacy::reason(error).unwrap())
+        explain(&overview, &overview.services[0], &no_suitable_node(filter, nodes))
     }
 
     #[test]
@@ -131,7 +132,7 @@ mod tests {
         world
             .add_service("search", 2)
             .with(|s| s.spec.task.placement.constraints = vec!["node.labels.disk == ssd".into()]);
-        let found = reason(&world, "no suitable node (scheduling constraints not satisfied on 2 nodes)");
+        let found = reason(&world, Filter::Constraints, 2);
         assert_eq!(found.short, "no node has the label disk=ssd");
         assert!(found.cause.ends_with("Nodes have disk=hdd."), "{}", found.cause);
         let commands: Vec<&str> = found.advice.iter().map(|advice| advice.command.as_str()).collect();
@@ -150,7 +151,7 @@ mod tests {
         let reservations = Reservations { memory: 16 << 30, ..Reservations::default() };
         let resources = Resources { limits: None, reservations: Some(reservations) };
         world.add_service("big", 1).with(|s| s.spec.task.resources = resources);
-        let found = reason(&world, "no suitable node (insufficient resources on 1 node)");
+        let found = reason(&world, Filter::Resources, 1);
         assert_eq!(found.short, "no node has 16 GiB left");
         assert!(found.cause.ends_with("m1 has the most left: 4 CPUs and 8 GiB."), "{}", found.cause);
     }
@@ -160,7 +161,7 @@ mod tests {
         let mut world = Sample::new(&["m1"]);
         world.node("m1").spec.availability = Availability::Drain;
         world.add_service("web", 1);
-        let found = reason(&world, "no suitable node (1 node not available for new tasks)");
+        let found = reason(&world, Filter::Ready, 1);
         assert_eq!(found.advice[0].command, "skep node update --availability active m1");
     }
 }

@@ -319,8 +319,9 @@ fn stopped_update(overview: &Overview, service: &ServiceOverview) -> Option<Find
 
 #[cfg(test)]
 mod tests {
+    use skep_core::world::sample::no_suitable_node;
     use skep_proto::model::service::{UpdateConfig, UpdateStatus};
-    use skep_proto::model::status::legacy;
+    use skep_proto::model::status::Filter;
 
     use super::*;
     use crate::overview::testing::{Observed, Sample};
@@ -347,7 +348,7 @@ mod tests {
     #[test]
     fn tasks_without_a_node_say_what_is_missing() {
         let mut world = Sample::new(&["m1"]);
-        let error = "no suitable node (scheduling constraints not satisfied on 1 node)";
+        let error = &no_suitable_node(Filter::Constraints, 1);
         let search = world.add_service("shop_search", 2);
         search
             .with(|s| s.spec.task.placement.constraints = vec!["node.labels.disk==ssd".into()])
@@ -359,7 +360,7 @@ mod tests {
     #[test]
     fn a_task_that_waits_for_a_failover_is_a_warning() {
         let mut world = Sample::new(&["m1"]);
-        world.add_service("db", 1).waiting(1, "the volume data is moving to a standby");
+        world.add_service("db", 1).waiting(1, &Reason::VolumeRecovering { volume: "data".into(), is_failover: true });
         let found = only(&world);
         assert_eq!(
             (found.outcome, &*found.problem),
@@ -370,7 +371,10 @@ mod tests {
     #[test]
     fn an_image_that_cannot_be_pulled_can_be_rolled_back() {
         let mut world = Sample::new(&["m1"]);
-        let error = "manifest for cache:8 not found: manifest unknown";
+        let error = &Reason::ImageUnavailable {
+            image: String::new(),
+            detail: "manifest for cache:8 not found: manifest unknown".into(),
+        };
         let cache = world.add_service("cache", 1).updated(|spec| spec.task.containers[0].image = "cache:8".into());
         cache.rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
         let found = only(&world);
@@ -394,11 +398,9 @@ mod tests {
         let mut world = Sample::new(&["m1"]);
         world.add_service("web", 1).failed(1, "m1", 1, 5);
         world.tasks[0].status.exit_code = None;
-        world.tasks[0].status.reason = legacy::reason(
-            "starting container failed: failed to create shim task: OCI runtime create failed: \
-                                       unable to start container process: exec: \"no\": executable file not found in \
-                                       $PATH: unknown",
-        );
+        let detail = "failed to create shim task: OCI runtime create failed: unable to start container process: \
+                      exec: \"no\": executable file not found in $PATH: unknown";
+        world.tasks[0].status.reason = Some(Reason::StartFailed { exit_code: 127, detail: detail.into() });
         assert_eq!(only(&world).problem, "web has failed: exec: \"no\": executable file not found in $PATH");
     }
 
@@ -406,7 +408,8 @@ mod tests {
     fn an_image_is_named_while_its_node_still_tries_to_pull_it() {
         let mut world = Sample::new(&["m1"]);
         world.add_service("cache", 1).task(1, "m1", TaskState::Preparing);
-        world.tasks[0].status.reason = legacy::reason("Get \"http://localhost:5999/v2/\": Connection refused");
+        world.tasks[0].status.reason =
+            Some(Reason::ImageUnavailable { image: String::new(), detail: "Connection refused".into() });
         assert_eq!(only(&world).problem, "cache: the image cache:1 cannot be pulled");
         world.tasks[0].status.reason = Some(Reason::ImageUnavailable { image: "helper:2".into(), detail: "no".into() });
         assert_eq!(only(&world).problem, "cache: the image helper:2 cannot be pulled");
@@ -415,7 +418,7 @@ mod tests {
     #[test]
     fn a_missing_bind_source_is_named_with_its_node_whatever_its_path() {
         let mut world = Sample::new(&["m1"]);
-        let error = "invalid mount config for type \"bind\": bind source path does not exist: /srv/images";
+        let error = &Reason::BindSourceMissing { path: "/srv/images".into() };
         world.add_service("web", 1).rejected(1, "m1", error, 9).rejected(1, "m1", error, 4);
         let found = only(&world);
         assert_eq!(found.problem, "web cannot start: the bind source /srv/images does not exist on node m1");
@@ -467,7 +470,7 @@ mod tests {
             let mut world = Sample::new(&["m1", "w1"]);
             world.node("w1").spec.availability = Availability::Drain;
             let web = world.add_service("web", 2).task(1, "w1", TaskState::Running);
-            let web = web.waiting(1, "no suitable node (insufficient resources on 1 node)");
+            let web = web.waiting(1, &no_suitable_node(Filter::Resources, 1));
             if crashes {
                 web.failed(2, "m1", 1, 5);
             }

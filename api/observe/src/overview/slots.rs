@@ -125,9 +125,11 @@ mod tests {
 
     #[test]
     fn a_slot_keeps_failing_while_its_next_task_is_placed() {
-        for (error, condition) in [("", Condition::Failing), ("no suitable node", Condition::Waiting)] {
+        let refused = Reason::NoSuitableNode { rejections: Default::default() };
+        for (reason, condition) in [(None, Condition::Failing), (Some(&refused), Condition::Waiting)] {
             let mut world = Sample::new(&["m1"]);
-            world.add_service("mailer", 1).failed(1, "m1", 1, 90).failed(1, "m1", 1, 70).waiting(1, error);
+            world.add_service("mailer", 1).failed(1, "m1", 1, 90).failed(1, "m1", 1, 70).waiting(1, &refused);
+            world.tasks.last_mut().unwrap().status.reason = reason.cloned();
             assert_eq!(conditions(&world), [condition]);
         }
     }

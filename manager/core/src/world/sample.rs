@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use skep_proto::model::node::{ManagerMembership, NodeState};
 use skep_proto::model::service::{Endpoint, PreviousSpec};
-use skep_proto::model::status::{Reason, legacy};
+use skep_proto::model::status::{Filter, FilterCount, Reason, Rejections};
 use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{
     Annotations, Availability, ContainerSpec, Document, Meta, Network, Node, NodeDescription, NodeId, NodeRole,
@@ -143,9 +143,8 @@ impl ServiceBuilder<'_> {
         self.add(slot, node, state, 0, |_| {})
     }
 
-    /// `error` is a sentence as 0.3.0 stores it.
-    pub fn waiting(self, slot: u32, error: &str) -> Self {
-        self.add(slot, "", TaskState::Pending, 60, |status| status.reason = legacy::reason(error))
+    pub fn waiting(self, slot: u32, reason: &Reason) -> Self {
+        self.add(slot, "", TaskState::Pending, 60, |status| status.reason = Some(reason.clone()))
     }
 
     /// A task that failed some seconds ago.
@@ -156,9 +155,8 @@ impl ServiceBuilder<'_> {
         })
     }
 
-    /// `error` is a sentence as a node of 0.3.0 sends it.
-    pub fn rejected(self, slot: u32, node: &str, error: &str, seconds: u64) -> Self {
-        self.add(slot, node, TaskState::Rejected, seconds, |status| status.reason = legacy::reason(error))
+    pub fn rejected(self, slot: u32, node: &str, reason: &Reason, seconds: u64) -> Self {
+        self.add(slot, node, TaskState::Rejected, seconds, |status| status.reason = Some(reason.clone()))
     }
 
     fn add(self, slot: u32, node: &str, state: TaskState, ago: u64, more: impl FnOnce(&mut TaskStatus)) -> Self {
@@ -185,4 +183,10 @@ impl ServiceBuilder<'_> {
         });
         Self { sample }
     }
+}
+
+/// The reason of a task whose filter has refused this many nodes.
+pub fn no_suitable_node(filter: Filter, nodes: u64) -> Reason {
+    let counts = vec![FilterCount { filter, nodes, drivers: Vec::new() }];
+    Reason::NoSuitableNode { rejections: Rejections { counts } }
 }
