@@ -207,7 +207,6 @@ impl From<StackError> for ApiError {
             StackError::NotFound(_) => StatusCode::NOT_FOUND,
             StackError::Forbidden(_) | StackError::NeedsRights(_) => StatusCode::FORBIDDEN,
             StackError::Conflict(_) => StatusCode::CONFLICT,
-            StackError::EarlierManagers(_) => StatusCode::SERVICE_UNAVAILABLE,
             StackError::Control(error) => return error.into(),
         };
         Self::new(status, error.to_string())

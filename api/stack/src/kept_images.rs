@@ -21,8 +21,7 @@ pub fn of_revisions(state: &dyn ClusterState) -> BTreeSet<String> {
 
 /// The same, each with one of its stacks.
 pub fn with_stacks(state: &dyn ClusterState) -> BTreeMap<String, String> {
-    let releases = state.documents(&Kind::Release.prefix()).into_iter().map(|one| one.namespace().to_owned());
-    let stacks = releases.chain(crate::earlier::configs::stacks(state).map(|(stack, _)| stack));
+    let stacks = state.documents(&Kind::Release.prefix()).into_iter().map(|one| one.namespace().to_owned());
     BTreeSet::from_iter(stacks)
         .into_iter()
         .flat_map(|stack| crate::revisions::readable(state, &stack))

@@ -9,7 +9,6 @@
 mod amendment;
 mod credentials;
 mod decide;
-mod earlier;
 mod export;
 pub mod files;
 pub mod follow;
@@ -26,7 +25,7 @@ pub mod previews;
 pub mod protection;
 mod pulls;
 pub mod release;
-mod revisions;
+pub mod revisions;
 pub mod sealed;
 pub mod settings;
 mod stacks;
@@ -38,7 +37,7 @@ mod testing;
 mod tests;
 mod transactions;
 mod unattended;
-mod unsettled;
+pub mod unsettled;
 
 use skep_backend::ControlError;
 use skep_proto::model::document::Unreadable;
@@ -74,12 +73,6 @@ pub enum StackError {
     NeedsRights(rights::Rights),
     #[error("another apply of the stack {0} came first; nothing was changed: apply again")]
     Conflict(String),
-    #[error(
-        "a manager runs an earlier release of skep ({}); nothing was changed: upgrade all managers first, or until then \
-         use the `skep` of that release",
-        .0.join(", ")
-    )]
-    EarlierManagers(Vec<String>),
     #[error(transparent)]
     Control(#[from] ControlError),
 }

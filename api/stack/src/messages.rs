@@ -10,8 +10,6 @@ use skep_docker_json::plan::Report;
 use skep_docker_json::stack::WantedForm;
 use skep_manifest::Stack;
 use skep_proto::model::stack::plan::{How, Loss, Refusal};
-use skep_proto::model::stack::wanted::checkout::Checkout;
-use skep_proto::model::stack::wanted::directives::Pull;
 use skep_proto::model::stack::wanted::{FileWanted, Wanted};
 
 use crate::Revision;
@@ -45,11 +43,10 @@ pub struct Request {
     pub dry_run: bool,
     /// Only return the plan if it has [`Answer::doubts`], so that the client can ask its user.
     pub stop_at_doubts: bool,
-    /// The request has settings that a manager below cluster version 11 would drop. It refuses this field instead.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Accepted and ignored, like the next field: the client of 0.6.0 sends them.
+    #[serde(skip_serializing)]
     pub needs_version_11: bool,
-    /// The same for version 16.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing)]
     pub needs_version_16: bool,
     /// The files beside a Compose file.
     #[serde(skip_serializing_if = "Offers::is_empty")]
@@ -81,8 +78,6 @@ impl Request {
             source,
             last_revision: last.map_or(0, |last| last.number),
             credentials: credentials.collect(),
-            needs_version_11: needs_version_11(stack),
-            needs_version_16: stack.parts.directives.protection.as_ref().is_some_and(|policy| policy.is_on),
             ..Self::default()
         }
     }
@@ -105,15 +100,6 @@ impl Request {
         };
         Self { wanted, source: format!("revision {}", revision.number), last_revision: last.number, ..Self::default() }
     }
-}
-
-fn needs_version_11(stack: &Stack) -> bool {
-    let has_new_mounts = |checkout: &Checkout| {
-        !checkout.imports.is_empty() || checkout.services.values().any(|mounts| !mounts.volumes_from.is_empty())
-    };
-    stack.parts.services.iter().any(|service| service.spec.compose_feature().is_some())
-        || stack.parts.directives.pulls.values().any(|pull| *pull == Pull::Now)
-        || stack.checkout.as_ref().is_some_and(has_new_mounts)
 }
 
 /// Which digests are looked up, as with `docker stack deploy --resolve-image`.
@@ -174,7 +160,7 @@ pub struct Progress {
     pub failures: Vec<String>,
 }
 
-/// What a client of 0.4.0 found when it waited for the services of a revision.
+/// A client's own verdict on a revision.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct RevisionResult {
     pub failed: bool,

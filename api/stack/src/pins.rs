@@ -17,7 +17,7 @@ use crate::{Request, ResolveImage, Revision, credentials, pulls};
 /// Requests to registries at a time.
 const MAX_PARALLEL: usize = 8;
 
-/// The images whose digests count in the comparison. Services that an earlier release did not pin stay as they are.
+/// The images whose digests count in the comparison. A service that runs an unpinned image stays as it is.
 pub struct OpenImages {
     by_service: BTreeMap<String, BTreeMap<String, Option<RegistryAuth>>>,
     /// See [`earlier_pins`].

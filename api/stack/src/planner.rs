@@ -10,22 +10,16 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
 
+use crate::kept_images;
 use crate::release::{StoredRelease, replaced, upkeep};
-use crate::{earlier, kept_images};
-
-/// Time between two looks at an apply of an earlier manager that waits.
-const POLL: Duration = Duration::from_millis(100);
 
 /// Plans the stacks that have releases.
 pub struct Releases;
 
 impl StackPlanner for Releases {
     fn fingerprints(&self, state: &Arc<dyn ClusterState>) -> BTreeMap<String, u64> {
-        let (kinds, mut sums) =
-            ([Kind::Release, Kind::ReleasePart, Kind::Apply, Kind::Target], BTreeMap::<String, u64>::new());
-        for (stack, id) in earlier::configs::stacks(&**state) {
-            *sums.entry(stack).or_default() ^= id as u64;
-        }
+        let kinds = [Kind::Release, Kind::ReleasePart];
+        let mut sums = BTreeMap::<String, u64>::new();
         for document in kinds.iter().flat_map(|kind| state.documents(&kind.prefix())) {
             // With the id, since a sum of versions alone can repeat.
             let sum = sums.entry(document.namespace().to_owned()).or_default();
@@ -40,17 +34,13 @@ impl StackPlanner for Releases {
     }
 
     fn plan(&self, state: &Arc<dyn ClusterState>, stack: &str, now: Timestamp) -> StackPlan {
-        let (actions, next) = match earlier::plan(&**state, stack, now) {
-            Some(actions) => (actions, Some(now.after(POLL))),
-            None => match state.plan_releases(stack, replaced::read, now) {
-                (_, None) => {
-                    let (steps, next) = upkeep::plan(&**state, stack, now);
-                    (steps.into_iter().map(Action::from).collect(), next)
-                }
-                of_open_releases => of_open_releases,
-            },
+        let (actions, recheck_at) = match state.plan_releases(stack, replaced::read, now) {
+            (_, None) => {
+                let (steps, next) = upkeep::plan(&**state, stack, now);
+                (steps.into_iter().map(Action::from).collect(), next)
+            }
+            of_open_releases => of_open_releases,
         };
-        let recheck_at = next.into_iter().chain(earlier::next_expiry(&**state, stack).filter(|at| *at > now)).min();
         // An apply has pinned its images.
         StackPlan { actions, recheck_at, resolve: Resolve::Never }
     }
@@ -62,8 +52,7 @@ impl StackPlanner for Releases {
     fn report(&self, state: &Arc<dyn ClusterState>, stack: &str, failures: &[Failure], now: Timestamp) -> Vec<Action> {
         let Some(failure) = failures.first() else { return Vec::new() };
         let why = failure.error.to_string();
-        let steps = earlier::stop(&**state, stack, &why).into_iter();
         let changing = StoredRelease::all(&**state, stack).into_iter().find(StoredRelease::is_changing);
-        steps.chain(changing.and_then(|one| one.give_up(&**state, &why, now))).map(Action::from).collect()
+        changing.and_then(|one| one.give_up(&**state, &why, now)).into_iter().map(Action::from).collect()
     }
 }

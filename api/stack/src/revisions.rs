@@ -1,6 +1,6 @@
 //! Reads a stack's history from its releases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use skep_backend::apply::History;
 use skep_backend::release::Field;
@@ -8,82 +8,59 @@ use skep_backend::release::as_configs::ShownConfig;
 use skep_backend::state::ClusterState;
 use skep_docker_json::stack::RevisionJson;
 use skep_proto::labels::FAILED_LABEL;
-use skep_proto::model::Labels;
 use skep_proto::model::stack::release::{Cause, Release};
 use skep_proto::model::stack::revision::Revision;
 use skep_proto::model::stack::wanted::Wanted;
 
 use crate::StackError;
-use crate::earlier::configs::{self, Configs};
 use crate::release::{StoredRelease, packing};
 use crate::unsettled::{self, blend};
 
 /// The empty path in a spec.
 const ALL_FIELDS: Vec<String> = Vec::new();
 
-pub struct PackedRevision {
-    /// `None` if a part is missing, as after an interrupted apply.
-    pub bytes: Option<Vec<u8>>,
-    pub is_marked_failed: bool,
-    /// The names under which clients can remove it.
-    pub configs: Vec<String>,
-}
-
-impl PackedRevision {
-    fn of(one: &StoredRelease) -> Option<Self> {
-        let is_marked_failed = is_marked_failed(&one.release.specs.as_ref()?.config.labels);
-        Some(Self { bytes: one.unpack(Field::Specs), is_marked_failed, configs: ShownConfig::names(one) })
-    }
-}
-
 /// # Errors
 /// For a damaged release. A plan without it would take its changes for manual ones.
 pub fn history(state: &dyn ClusterState, stack: &str) -> Result<History, StackError> {
-    let (stored, earlier) =
-        (StoredRelease::each(state, stack).collect::<Result<Vec<_>, _>>()?, Configs::of(state, stack));
-    let all = packed(&stored, &earlier);
-    let mut history = History { numbers: all.keys().copied().collect(), ..History::default() };
-    for (number, PackedRevision { bytes, is_marked_failed, configs }) in all {
-        let unreadable = |why| {
-            let command = format!("skep config rm {}", configs.join(" "));
-            StackError::Invalid(format!(
-                "revision {number} of the stack cannot be read ({why}); `{command}` removes it"
-            ))
-        };
-        let revision = bytes.map(|bytes| unpack(&bytes)).transpose().map_err(unreadable)?;
-        history.revisions.extend(revision.map(|revision| Revision { failed: is_marked_failed, ..revision }));
+    let stored: Vec<StoredRelease> = StoredRelease::each(state, stack).collect::<Result<_, _>>()?;
+    let mut history = History::default();
+    for one in &stored {
+        let Some(specs) = &one.release.specs else { continue };
+        history.numbers.insert(one.release.number);
+        // A part is missing after an interrupted apply.
+        let Some(bytes) = one.unpack(Field::Specs) else { continue };
+        let revision = unpack(&bytes).map_err(|why| unreadable(one, &why))?;
+        let failed = specs.config.labels.get(FAILED_LABEL).is_some_and(|value| value == "true");
+        history.revisions.push(Revision { failed, ..revision });
     }
-    history.left = earlier.attempt(history.last_number()).map(|attempt| attempt.wanted);
-    history.obsolete = earlier.attempts.into_values().flatten().collect();
-    if let Some(last) = history.revisions.last_mut() {
-        last.is_partly_replaced = history.left.is_some();
-    }
-    add_verdicts(&mut history, &Vec::from_iter(stored.into_iter().map(|one| one.release).filter(Release::has_begun)));
+    let judged: Vec<Release> = stored.into_iter().map(|one| one.release).filter(|one| !one.is_unjudged).collect();
+    add_verdicts(&mut history, &judged);
     history.unsettled = history.last_wanted().map(|last| unsettled::specs(last, state)).unwrap_or_default();
     Ok(history)
 }
 
 /// The revisions that can be read, without their verdicts.
 pub fn readable(state: &dyn ClusterState, stack: &str) -> Vec<Revision> {
-    let all = packed(&Vec::from_iter(StoredRelease::each(state, stack).flatten()), &Configs::of(state, stack));
-    all.into_values().filter_map(|one| unpack(&one.bytes?).ok()).collect()
+    let packed = StoredRelease::each(state, stack).flatten().filter_map(|one| one.unpack(Field::Specs));
+    packed.filter_map(|bytes| unpack(&bytes).ok()).collect()
 }
 
-fn packed(stored: &[StoredRelease], earlier: &Configs) -> BTreeMap<u64, PackedRevision> {
-    let in_configs = earlier.revisions.iter().map(|(number, own)| (*number, configs::join(own)));
-    in_configs.chain(stored.iter().filter_map(|one| Some((one.release.number, PackedRevision::of(one)?)))).collect()
+fn unreadable(one: &StoredRelease, why: &serde_json::Error) -> StackError {
+    let number = one.release.number;
+    let command = format!("skep config rm {}", ShownConfig::names(one).join(" "));
+    StackError::Invalid(format!("revision {number} of the stack cannot be read ({why}); `{command}` removes it"))
 }
 
 fn add_verdicts(history: &mut History, releases: &[Release]) {
     for revision in &mut history.revisions {
-        let Some(Release { state, .. }) = releases.iter().rfind(|one| one.revision == revision.number) else {
-            continue;
-        };
-        revision.failed = state.is_bad() || (revision.failed && state.is_open());
-        revision.state = Some(state.clone());
+        let Some(release) = releases.iter().rfind(|one| one.revision == revision.number) else { continue };
+        revision.failed = release.state.is_bad() || (revision.failed && release.state.is_open());
+        revision.state = Some(release.state.clone());
+        // A retry may have completed it.
+        revision.is_partly_replaced &= is_partly_written(release);
     }
     if releases.iter().rfind(|one| one.revision == history.last_number()).is_some_and(is_partly_written) {
-        history.left = history.left.take().or_else(|| partly_written(history));
+        history.left = partly_written(history);
     }
     // A later release was planned with the undo in mind, and its revision says so.
     let newest = releases.last().map(|last| last.number);
@@ -140,11 +117,6 @@ fn is_partly_written(release: &Release) -> bool {
     release.pending > 0 || release.state.failure().is_some_and(|failure| failure.cause == Cause::Incomplete)
 }
 
-/// Clients up to 0.4.0 judge a revision themselves, and label its config.
-pub fn is_marked_failed(labels: &Labels) -> bool {
-    labels.get(FAILED_LABEL).is_some_and(|value| value == "true")
-}
-
 pub fn pack(revision: Revision) -> Vec<u8> {
     packing::pack(&RevisionJson(revision))
 }
@@ -155,6 +127,8 @@ pub fn unpack(bytes: &[u8]) -> Result<Revision, serde_json::Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde_json::{Value, json};
     use skep_docker_json::as_json::AsJson;
     use skep_proto::model::FileKind;

@@ -10,7 +10,6 @@ use skep_manifest::reader::is_stack_name;
 use skep_operations::documents;
 use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
 use skep_proto::model::Labels;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::rights::Rights;
 use skep_proto::model::stack::storage::StorageKind;
 use skep_proto::model::stack::variables::Variables;
@@ -81,7 +80,7 @@ pub fn show(state: &dyn ClusterState, stack: &str) -> Result<Settings, StackErro
 /// It takes effect with the next deployment, or with an [`Amendment`](crate::Amendment).
 ///
 /// # Errors
-/// For an invalid change, and while a manager runs an earlier release.
+/// For an invalid change.
 pub async fn change(control: &dyn ControlPlane, stack: &str, change: &SettingsChange) -> Result<(), StackError> {
     if change.is_empty() {
         return Ok(());
@@ -89,7 +88,6 @@ pub async fn change(control: &dyn ControlPlane, stack: &str, change: &SettingsCh
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
-    require_managers(&*control.current_state().await?)?;
     let next = |stored: Option<Stack>| {
         change.apply(stored.unwrap_or_else(|| Stack::new(stack))).map_err(ControlError::InvalidArgument)
     };
@@ -138,14 +136,6 @@ pub async fn end_with_last_revision(control: &dyn ControlPlane, labels: &Labels)
     let remains = state.services().iter().any(|one| !one.pending_delete && one.spec.annotations.is_of(stack))
         || skep_backend::release::has_history(&*state, stack);
     if remains { Ok(()) } else { end(control, stack).await.map(drop) }
-}
-
-/// A leader of an earlier release would deploy without them.
-pub(crate) fn require_managers(state: &dyn ClusterState) -> Result<(), StackError> {
-    let nodes = state.nodes();
-    let earlier = nodes.iter().filter(|node| node.manager.is_some() && !node.supports(Feature::Stacks));
-    let names = Vec::from_iter(earlier.map(|node| node.description.hostname.clone()));
-    if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
 }
 
 impl SettingsChange {

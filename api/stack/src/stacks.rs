@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use skep_backend::apply::{Change, Object, Remarks};
 use skep_backend::control::Resolve;
-use skep_backend::stacks::Step;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane, Documents};
 use skep_io::task::boxed;
@@ -15,7 +14,6 @@ use skep_manifest::export::Exported;
 use skep_manifest::kube::known::StackContext;
 use skep_operations::{Backend, Surveys};
 use skep_proto::labels::FAILED_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::image_transfer::ImageCopies;
 use skep_proto::model::stack::release::{Release, State};
 use skep_proto::model::stack::wanted::Wanted;
@@ -30,8 +28,8 @@ use crate::storage::Resolver;
 use crate::transactions::Transactions;
 use crate::unattended::Shortfall;
 use crate::{
-    Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, earlier, files,
-    kept_images, networks,
+    Answer, ExportFormat, Progress, Request, ResolveImage, Revision, StackError, StackLimit, files, kept_images,
+    networks,
 };
 
 /// Services whose images are looked up at a time.
@@ -167,7 +165,6 @@ impl Stacks {
             }
             return Ok(answer);
         };
-        check_managers(&*self.documents.state(), self.node)?;
         self.mark_foreign_images(&name).await?;
         if resolve != ResolveImage::Never {
             answer.warnings.extend(self.pin(&mut apply.changes).await);
@@ -309,13 +306,9 @@ impl Stacks {
             let missing = || StackError::NotFound(format!("the stack {stack} has no release {number}"));
             let one = StoredRelease::read(state, state.document(&Release::path(&stack, number)).ok_or_else(missing)?)?;
             let one = Some(one).filter(|one| !one.release.is_unjudged).ok_or_else(missing)?;
-            // A leader of 0.4.0 gives no verdict, so during an upgrade this manager takes its steps.
-            let is_judged = state.managers_support(Feature::Stacks) || earlier::is_applying(state, &stack);
-            let steps =
-                if is_judged { Vec::new() } else { state.plan_releases(&stack, release::replaced::read, now).0 };
-            Ok((state.release_status(&one, now), steps))
+            Ok(state.release_status(&one, now))
         });
-        let (mut status, steps) = read.await?;
+        let mut status = read.await?;
         match (&status.state, self.surveys.as_deref(), &*self.documents.state()) {
             (State::Succeeded, Some(surveys), state) => {
                 release::ports::note_dead_routes(surveys, state, &mut status.services).await;
@@ -324,12 +317,6 @@ impl Stacks {
                 release::ports::note_other_ports(surveys, state, &mut status.services).await;
             }
             _ => {}
-        }
-        if let Some(Step::Put(draft)) = steps.into_iter().next().map(|action| action.step) {
-            match self.documents.put_document(draft.into_document()).await {
-                Ok(_) | Err(ControlError::OutOfSequence) => {}
-                Err(error) => return Err(error.into()),
-            }
         }
         Ok(status)
     }
@@ -371,7 +358,7 @@ impl Stacks {
         self.compute(move |state| Ok(crate::pods::context(state, &stack))).await
     }
 
-    /// Records what a client of 0.4.0 has seen of a revision. The verdict on its release overrides that.
+    /// Marks a revision as failed, or as good. The verdict on its release overrides the mark.
     pub async fn mark(&self, stack: &str, revision: u64, has_failed: bool) -> Result<(), StackError> {
         let control = self.control.as_ref().ok_or(ControlError::NotManager)?;
         let config = control.config(&stack::revision::config_name(stack, revision, 1)).await?;
@@ -394,16 +381,6 @@ impl Stacks {
         let state = self.documents.current_state().await?;
         self.workers.run(move || work(&*state)).await.map_err(internal)?
     }
-}
-
-/// The clients of such a manager write their changes one by one, and nothing keeps them from meeting an apply.
-fn check_managers(state: &dyn ClusterState, own: Option<NodeId>) -> Result<(), StackError> {
-    // Such a leader may also have dropped the version that this node reported.
-    let nodes: Vec<_> = state.nodes().into_iter().filter(|node| Some(node.id) != own).collect();
-    let earlier = nodes.iter().filter(|node| node.manager.is_some() && !node.supports(Feature::StoredApplies));
-    let mut names: Vec<String> = earlier.map(|node| node.description.hostname.clone()).collect();
-    names.sort();
-    if names.is_empty() { Ok(()) } else { Err(StackError::EarlierManagers(names)) }
 }
 
 pub(crate) fn internal(error: impl std::error::Error + Send + Sync + 'static) -> ControlError {

@@ -100,7 +100,7 @@ pub fn due(state: &dyn ClusterState, now: Timestamp) -> Vec<Order> {
         if !is_late && !can_hand_back(state, &one) {
             continue;
         }
-        for old in replaced::read(state, &one).into_iter().filter(|old| is_late || one.hands_back(old)) {
+        for old in replaced::read(&one).into_iter().filter(|old| is_late || one.hands_back(old)) {
             let key = old.key();
             let Earlier::Container { node, found } = old.earlier else { continue };
             let (order, starts) = match is_late {

@@ -44,11 +44,6 @@ impl Cluster {
         Self::of(self.world.under_new_leader())
     }
 
-    pub fn set_manager_version(&mut self, version: u32) {
-        let manager = self.state().nodes().into_iter().find(|node| node.manager.is_some()).unwrap();
-        self.world.update_node(manager.id, |node| node.description.cluster_version = version);
-    }
-
     pub fn state(&self) -> Arc<dyn ClusterState> {
         self.world.cluster_state()
     }

@@ -47,7 +47,6 @@ fn an_apply_is_one_entry_of_the_log() {
         (vec!["demo_a x:1".to_owned(), "demo_b x:1".to_owned()], vec![1])
     );
     assert_eq!(cluster.service("demo_a").spec.task.containers[0].secrets[0].id, cluster.state().secrets()[0].id);
-    assert!([Kind::Apply, Kind::Target].iter().all(|kind| cluster.state().documents(&kind.prefix()).is_empty()));
     cluster.settle();
     assert_eq!(cluster.apply(&text).text, "stack demo: no changes\n");
     assert_eq!(revisions(&cluster), [1]);

@@ -14,16 +14,14 @@ use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, Documents};
 use skep_io::thread::Workers;
 use skep_proto::model::document::Stored;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::packed::Specs;
 use skep_proto::model::stack::release::{Release, State};
 use skep_proto::model::{ServiceSpec, Version};
 use skep_wire::convert::encode;
 
-use crate::earlier::configs::Configs;
 use crate::release::{self, Beginnings, StoredRelease};
 use crate::stacks::internal;
-use crate::{StackError, earlier, pods, revisions};
+use crate::{StackError, pods, revisions};
 
 /// Of one transaction. An entry of the log has room for 3 MiB.
 const MAX_CHANGES: usize = 1000;
@@ -57,25 +55,21 @@ pub struct Transaction {
 
 impl Transactions {
     pub fn of(Apply { release, revision, displaced, changes, unneeded }: Apply, state: &dyn ClusterState) -> Self {
-        let NewRelease { stack, mut release, mut replaced, seen, is_first } = release;
-        let (number, specs, mut all) = (release.number, revision.map(revisions::pack), Vec::new());
-        if state.managers_support(Feature::WholeReleases) {
-            let mut pack = |field: Field, bytes: &[u8]| {
-                let (packed, parts) = field.pack(&stack, number, bytes);
-                all.extend(parts);
-                packed
-            };
-            release.specs = specs
-                .map(|bytes| Specs { packed: pack(Field::Specs, &bytes), config: as_configs::for_new(&bytes, state) });
-            let replaced = Some(std::mem::take(&mut replaced)).filter(|all| !all.is_empty());
-            release.replaced = replaced.map(|all| pack(Field::Replaced, &release::replaced::pack(all)));
-        } else if let Some(bytes) = specs {
-            all = earlier::configs::store(&stack, release.revision, &bytes);
+        let NewRelease { stack, mut release, replaced, seen, is_first } = release;
+        let mut all = Vec::new();
+        if let Some(revision) = revision {
+            let bytes = revisions::pack(revision);
+            let (packed, parts) = Field::Specs.pack(&stack, release.number, &bytes);
+            release.specs = Some(Specs { packed, config: as_configs::for_new(&bytes, state) });
+            all.extend(parts);
         }
-        all.extend(earlier::undo_documents::store(state, &stack, number, replaced));
+        if !replaced.is_empty() {
+            let (packed, parts) = Field::Replaced.pack(&stack, release.number, &release::replaced::pack(replaced));
+            release.replaced = Some(packed);
+            all.extend(parts);
+        }
         all.extend(changes);
         // Last, because the next plan needs all revisions since the good one if this apply stays incomplete.
-        all.extend(Configs::of(state, &stack).removals(&displaced));
         let displaced = displaced.iter().filter_map(|number| StoredRelease::numbered(state, &stack, *number));
         let displaced = displaced.filter(|one| one.release.specs.is_some());
         all.extend(displaced.map(|one| Change::new(&*one.document.path, Object::NoDocument)));
@@ -172,7 +166,6 @@ impl Transactions {
         }
         let pending = (self.changes.len() - written).max(must_wait.into());
         let mut all = releases(pending)?;
-        all.extend(earlier::announce(state, &self.stack, &Release { pending, ..self.release.clone() }));
         all.extend(steps);
         Ok(Transaction { steps: all, written, pending })
     }
@@ -199,13 +192,10 @@ impl Transactions {
         steps
     }
 
-    /// Refuses the apply if another one or an undo has begun since it was decided, or if the releases were renumbered.
+    /// Refuses the apply if another one or an undo has begun since it was decided.
     fn check_order(&self, state: &dyn ClusterState) -> Result<(), StackError> {
         let begun = release::beginnings(&StoredRelease::all(state, &self.stack));
-        // By a client of 0.1.0 or 0.2.0.
-        let is_taken = self.release.specs.is_some()
-            && Configs::of(state, &self.stack).revisions.contains_key(&self.release.number);
-        if release::is_changing(state, &self.stack) || !begun.is_subset(&self.seen) || is_taken {
+        if release::is_changing(state, &self.stack) || !begun.is_subset(&self.seen) {
             return Err(StackError::Conflict(self.stack.clone()));
         }
         Ok(())
@@ -237,8 +227,7 @@ impl Transactions {
     async fn give_up(&self, documents: &dyn Documents, why: &str) -> Result<u64, StackError> {
         let state = documents.current_state().await?;
         if let Some(own) = self.unfinished(&*state) {
-            let ended = earlier::stop(&*state, &self.stack, why);
-            documents.transact([vec![own.incomplete(why, state.now())], ended].concat()).await?;
+            documents.transact(vec![own.incomplete(why, state.now())]).await?;
         }
         Ok(self.release.number)
     }

@@ -31,7 +31,7 @@ pub fn of_others(state: &dyn ClusterState, stack: &str) -> Vec<Storage> {
     stacks.filter(|other| other.name != stack).flat_map(|other| other.storage.entries).collect()
 }
 
-/// What is stored, and what the services have now. So a stack of an earlier release needs no conversion.
+/// What is stored, and what the services have now. Docker's clients change services without updating the record.
 pub fn known(state: &dyn ClusterState, stack: &str) -> Result<StackStorage, Unreadable> {
     let mut storage = state.stack(stack)?.storage;
     let services = state.services();

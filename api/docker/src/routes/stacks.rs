@@ -106,7 +106,7 @@ async fn revisions(
     Ok(Json(if query.last.0 { all.pop().into_iter().collect() } else { all }))
 }
 
-/// `POST /skep/stacks/{name}/revisions/{number}/result`: records what a client of 0.4.0 has seen of a revision.
+/// `POST /skep/stacks/{name}/revisions/{number}/result`: marks a revision without a verdict as failed.
 async fn mark(
     app: App,
     Path((name, number)): Path<(String, String)>,

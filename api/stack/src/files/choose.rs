@@ -89,7 +89,7 @@ impl Chooser<'_> {
             Some(part) if !status.is_withheld => {
                 Outcome { choice: Choice::These(part.clone()), ..Outcome::unchanged() }
             }
-            Some(_) | None => match Proposal::of(offer, self.base(path).await.unwrap_or_default(), self.nodes) {
+            Some(_) | None => match Proposal::of(offer, self.base(path).await.unwrap_or_default()) {
                 Ok(proposal) => self.change((path, tree), (offer, &proposal), same, &status).await?,
                 Err(need) => return Ok(Outcome::needs(need)),
             },
@@ -108,7 +108,7 @@ impl Chooser<'_> {
     fn keeps_untracked(&self, path: &str, tree: &Tree) -> bool {
         let is_usual = self.is_commit || self.known.latest(path).is_some_and(|part| part.keeps_untracked);
         let is_wanted = self.offers.keep_files.contains(path) || (is_usual && !self.accepted_losses.contains(path));
-        is_wanted && !tree.places.is_empty() && self.nodes.know_changes()
+        is_wanted && !tree.places.is_empty()
     }
 
     /// Whether git tracked the files that would be lost, although their listing does not say so.
@@ -124,7 +124,7 @@ impl Chooser<'_> {
         }
         match (proposal.only_deleted(), offer.were_tracked) {
             (Some(_), Some(answer)) => Ok(answer),
-            (Some(files), None) if offer.has_history && !files.is_empty() => Err(Need::History { files }),
+            (Some(files), None) if !files.is_empty() => Err(Need::History { files }),
             _ => Ok(false),
         }
     }
@@ -148,10 +148,7 @@ impl Chooser<'_> {
         };
         let keeps_untracked = self.keeps_untracked(path, tree) && !were_tracked;
         if self.offers.keep_files.contains(path) && !keeps_untracked {
-            return Ok(Outcome {
-                refusal: Some(text::cannot_keep(path, tree.places.is_empty())),
-                ..Outcome::unchanged()
-            });
+            return Ok(Outcome { refusal: Some(text::cannot_keep(path)), ..Outcome::unchanged() });
         }
         let (upload, bytes) = proposal.upload();
         // A comparison follows the upload anyway, and takes longer than a small one that turns out to be in vain.
@@ -164,7 +161,7 @@ impl Chooser<'_> {
             return Ok(Outcome::needs(upload));
         }
         let answers = proposal.compare(tree, keeps_untracked, self.nodes).await;
-        let is_compared = self.nodes.know_changes() && !answers.is_empty() && answers.iter().all(Result::is_ok);
+        let is_compared = !answers.is_empty() && answers.iter().all(Result::is_ok);
         let (found, unknown) = merge(answers);
         let is_forced = self.offers.send.contains(path);
         let would_mix = found.conflicts.count > 0 || (found.modified.count > 0 && found.changes > 0);
@@ -188,12 +185,11 @@ impl Chooser<'_> {
             false if is_compared => found.lost,
             false => proposal.lost(keeps_untracked),
         };
-        // The client of release 0.4.0 has no other flag with which to consent.
-        let has_consent = (is_forced && !offer.can_patch) || (were_tracked && lost.count <= proposal.lost(false).count);
+        let has_consent = were_tracked && lost.count <= proposal.lost(false).count;
         if lost.count > 0 && !has_consent {
             outcome.loss = Some(match is_copy {
                 true => text::not_in_commit(path, &lost),
-                false => text::lost(path, &lost, offer.can_patch, proposal.lacks_tracking()),
+                false => text::lost(path, &lost, proposal.lacks_tracking()),
             });
         }
         let to_send = if same.is_some() { 0 } else { bytes };
@@ -216,8 +212,7 @@ impl Chooser<'_> {
         let is_repeated = status.is_withheld && unknown.is_none() && same.is_some();
         let overwrite = (is_forced || is_repeated).then_some(self.decision);
         // The plan is executed only once its losses are accepted.
-        let can_discard = !is_copy && self.nodes.managers_know_consent();
-        let discard = (lost.count > 0 && can_discard).then_some(self.decision);
+        let discard = (lost.count > 0 && !is_copy).then_some(self.decision);
         let part =
             SentPart { listing: offer.id.clone(), image, overwrite, discard, keeps_untracked, ..SentPart::default() };
         Ok(Outcome { choice: Choice::These(part), ..outcome })

@@ -14,7 +14,7 @@ pub struct Known {
     pub present: BTreeMap<(String, String), SentFiles>,
     /// Of revisions, newest first.
     pub earlier: Vec<SentPart>,
-    /// The ids of the listings that release 0.4.0 has sent from commits.
+    /// The ids of the listings that were sent from commits. Git tracked all of their files.
     pub of_commits: BTreeSet<String>,
 }
 
@@ -30,7 +30,6 @@ impl Known {
         let history = crate::revisions::history(state, stack)?;
         let specs = history.revisions.iter().rev().flat_map(|revision| revision.wanted.services.values());
         known.earlier = specs.flat_map(in_spec).flat_map(|(_, files)| files.parts).collect();
-        // The source is all that this release has stored about it.
         let commits = history.revisions.iter().filter(|revision| revision.source.starts_with("commit "));
         let files = commits.flat_map(|revision| revision.wanted.services.values()).flat_map(in_spec);
         known.of_commits = files.flat_map(|(_, files)| files.parts).map(|part| part.listing).collect();

@@ -25,11 +25,10 @@ pub struct Offer {
     /// [`Listing::id`]; empty if the user leaves the path unsent.
     pub id: String,
     pub listing: Option<Listing>,
-    /// The client knows [`Need::Tracked`] and `--accept-loss`, unlike that of release 0.4.0.
+    /// Clients set this field and the next, because a manager of 0.6.0 reads them.
     pub can_patch: bool,
-    /// The client knows [`Need::History`].
     pub has_history: bool,
-    /// The answer to that.
+    /// The answer to [`Need::History`].
     pub were_tracked: Option<bool>,
     /// In place of the listing, with the image whose outline it answers.
     pub patch: Option<(String, Patch)>,
@@ -48,18 +47,11 @@ impl Offers {
 #[serde(rename_all = "lowercase")]
 pub enum Need {
     /// The id of its listing, without these paths below it.
-    Id {
-        nested: Vec<String>,
-    },
-    Listing,
+    Id { nested: Vec<String> },
     /// The listing with what git tracks; or a patch for it, if there is an image with its outline.
-    Tracked {
-        base: Option<(String, Outline)>,
-    },
-    /// Whether commits have deleted all of these files. Release 0.4.0 did not record what git tracked.
-    History {
-        files: Vec<String>,
-    },
+    Tracked { base: Option<(String, Outline)> },
+    /// Whether commits have deleted all of these files, where the stored listing does not say what git tracked.
+    History { files: Vec<String> },
     /// The files at these positions of the listing. The image `base` has the content of the others.
     Upload {
         base: String,

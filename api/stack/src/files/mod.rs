@@ -3,7 +3,7 @@
 //! ```text
 //! request                    answer
 //! the stack             <-   Need::Id for each path that is sent; binds and data are never read
-//! + ids                 <-   the plan if all are unchanged, else Need::Tracked or Need::Listing
+//! + ids                 <-   the plan if all are unchanged, else Need::Tracked
 //! + listings, patches   <-   the plan, or its refusals; Need::Upload unless it is a dry run
 //! + uploaded images     <-   the accepted apply
 //! ```

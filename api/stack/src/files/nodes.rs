@@ -8,7 +8,6 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use skep_backend::state::ClusterState;
 use skep_operations::Backend;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::sent_files::{Ask, Listing, VolumeAnswer, VolumeQuestion};
 use skep_proto::model::{Node, NodeId, NodeState};
 use tokio::time::timeout;
@@ -24,10 +23,6 @@ const CANDIDATES: usize = 3;
 
 #[async_trait]
 pub trait Nodes: Send + Sync {
-    /// Whether all nodes know what git tracks, and changes of listings.
-    fn know_changes(&self) -> bool;
-    /// Whether all managers store the consent to a loss.
-    fn managers_know_consent(&self) -> bool;
     /// An answer from each copy of each volume that has the tree, or why there is none.
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>>;
     /// Brings an image to this node; false if no node has it.
@@ -71,14 +66,6 @@ impl ClusterNodes<'_> {
 
 #[async_trait]
 impl Nodes for ClusterNodes<'_> {
-    fn managers_know_consent(&self) -> bool {
-        self.state.managers_support(Feature::Stacks)
-    }
-
-    fn know_changes(&self) -> bool {
-        self.state.nodes().iter().all(|node| node.supports(Feature::Stacks))
-    }
-
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
         let (records, mut questions) = (self.state.volumes(), Vec::new());
         for (volume, location) in &tree.places {
@@ -105,10 +92,7 @@ impl Nodes for ClusterNodes<'_> {
     }
 
     async fn replicate(&self, image: &str) -> Result<(), String> {
-        // An earlier release would let containers run on the image.
-        let can_keep = |node: &Arc<Node>| {
-            Some(node.id) != self.backend.node() && node.state == NodeState::Ready && node.supports(Feature::Compose)
-        };
+        let can_keep = |node: &Arc<Node>| Some(node.id) != self.backend.node() && node.state == NodeState::Ready;
         let mut nodes: Vec<Arc<Node>> = self.state.nodes().into_iter().filter(can_keep).collect();
         // In a large cluster, images are looked for on managers.
         nodes.sort_by_key(|node| (node.manager.is_none(), node.id));

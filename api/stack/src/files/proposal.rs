@@ -23,10 +23,9 @@ pub struct Proposal {
 impl Proposal {
     /// # Errors
     /// What the client has yet to send.
-    pub fn of(offer: &Offer, (base, old): (String, Listing), nodes: &dyn Nodes) -> Result<Self, Need> {
+    pub fn of(offer: &Offer, (base, old): (String, Listing)) -> Result<Self, Need> {
         match (&offer.listing, &offer.patch) {
             (Some(new), _) => Ok(Self { base, old, new: new.clone(), changes: None }),
-            _ if !(offer.can_patch && nodes.know_changes()) => Err(Need::Listing),
             (None, Some((image, patch))) if *image == base => {
                 let (changes, mut new) = (patch.changes(&old), old.clone());
                 changes.apply_to(&mut new);
@@ -57,9 +56,6 @@ impl Proposal {
         if tree.places.is_empty() {
             return Vec::new();
         }
-        if !nodes.know_changes() {
-            return nodes.ask(tree, &Ask::Compare(self.new.clone())).await;
-        }
         if let Some(changes) = self.changes.clone() {
             let base = Some(self.old.id().to_string());
             let answers = nodes.ask(tree, &Ask::CompareChanges { base, changes, keeps_untracked }).await;
@@ -82,7 +78,7 @@ impl Proposal {
         sample
     }
 
-    /// Whether `old` may be of release 0.4.0, which did not record what git tracked, while git tracks files of `new`.
+    /// Whether git tracks files of `new`, but none of `old`. The listings of 0.4.0 do not say what git tracked.
     pub fn lacks_tracking(&self) -> bool {
         self.old.0.values().all(|entry| entry.tracking == Tracking::Untracked)
             && self.new.0.values().any(|entry| entry.tracking == Tracking::Tracked)

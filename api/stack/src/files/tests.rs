@@ -19,22 +19,14 @@ struct World {
     /// The texts of the files in each path that the client has.
     client: BTreeMap<&'static str, Vec<&'static str>>,
     node: Option<NodeId>,
-    /// The client's answer to [`Need::History`], if it knows that.
-    history: Option<bool>,
+    /// The client's answer to [`Need::History`].
+    history: bool,
     /// What the client was asked for in the last apply.
     asked: Vec<(String, Need)>,
 }
 
 #[async_trait]
 impl Nodes for World {
-    fn know_changes(&self) -> bool {
-        true
-    }
-
-    fn managers_know_consent(&self) -> bool {
-        true
-    }
-
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
         if let Ask::SetData(is_data) = ask {
             *self.set_data.lock().unwrap() = Some(*is_data);
@@ -80,7 +72,7 @@ impl World {
             set_data: Mutex::default(),
             client,
             node: None,
-            history: None,
+            history: false,
             asked: vec![],
         };
         assert_eq!(world.apply(|_| {}).await.1, ["app", "db", "web"]);
@@ -133,15 +125,12 @@ impl World {
                 let (listing, offer) =
                     (listing(&self.client[&*path]), given.offers.paths.entry(path.clone()).or_default());
                 match &need {
-                    Need::Id { .. } => {
-                        (offer.id, offer.can_patch) = (listing.id().to_string(), true);
-                        offer.has_history = self.history.is_some();
-                    }
-                    Need::Listing | Need::Tracked { base: None } => offer.listing = Some(listing),
+                    Need::Id { .. } => offer.id = listing.id().to_string(),
+                    Need::Tracked { base: None } => offer.listing = Some(listing),
                     Need::Tracked { base: Some((image, outline)) } => {
                         offer.patch = Some((image.clone(), outline.patch(&listing)))
                     }
-                    Need::History { .. } => offer.were_tracked = self.history,
+                    Need::History { .. } => offer.were_tracked = Some(self.history),
                     Need::Upload { .. } => {
                         offer.image = format!("{}@{}", repository("shop"), Digest::of(&listing.encode()));
                         self.images.insert(offer.image.clone(), listing);
@@ -169,7 +158,7 @@ impl World {
     fn uploads(&self) -> Vec<(&str, &[usize])> {
         let uploads = self.asked.iter().filter_map(|(path, need)| match need {
             Need::Upload { positions, .. } => Some((path.as_str(), &positions[..])),
-            Need::Id { .. } | Need::Listing | Need::Tracked { .. } | Need::History { .. } => None,
+            Need::Id { .. } | Need::Tracked { .. } | Need::History { .. } => None,
         });
         uploads.collect()
     }
@@ -322,7 +311,7 @@ async fn untracked_files_leave_a_writable_folder_only_with_consent_and_can_be_ke
     world.apply(|_| {}).await;
     world.client.extend([("./app", vec!["code", "a", "b"]), ("./conf", vec![])]);
     let (asked, changed) = world.apply(|_| {}).await;
-    let loss = Loss { name: "./app".into(), text: text::lost("./app", &one("3"), true, false), about: "app".into() };
+    let loss = Loss { name: "./app".into(), text: text::lost("./app", &one("3"), false), about: "app".into() };
     assert_eq!((asked.losses, changed), (vec![loss], vec![]));
 
     let decision = |world: &World| (world.files("app").parts[0].keeps_untracked, world.files("app").parts[0].discard);
@@ -351,10 +340,10 @@ async fn a_commit_keeps_ignored_files_or_asks_where_it_cannot() {
 async fn a_file_without_recorded_tracking_is_removed_if_git_had_it() {
     // Whether it is a commit, whether a commit sent the files, the client's history; whether the file goes, and asks.
     for (is_commit, is_of_commit, history, expected) in [
-        (true, true, None, (true, false)),
-        (true, false, None, (false, false)),
-        (false, false, Some(true), (true, false)),
-        (false, false, Some(false), (false, true)),
+        (true, true, false, (true, false)),
+        (true, false, false, (false, false)),
+        (false, false, true, (true, false)),
+        (false, false, false, (false, true)),
     ] {
         let mut world = World::applied().await;
         world.client.insert("./app", vec!["index.php", "install.php"]);

@@ -46,17 +46,11 @@ pub fn modified(path: &str, modified: &Sample) -> String {
     )
 }
 
-pub fn lost(path: &str, lost: &Sample, knows_flags: bool, is_unsure: bool) -> String {
-    let way = match knows_flags {
-        true => format!(
-            "`--keep-files {path}` keeps the files that your checkout lacks or that .skepignore names, and sends the \
-             rest"
-        ),
-        false => format!("upgrade this client, or accept the loss with `--send-files {path}`"),
-    };
+pub fn lost(path: &str, lost: &Sample, is_unsure: bool) -> String {
     let tracked = if is_unsure { "may not have tracked" } else { "did not track" };
     format!(
-        "{} that git {tracked} would be deleted or replaced ({}): {way}",
+        "{} that git {tracked} would be deleted or replaced ({}): `--keep-files {path}` keeps the files that your \
+         checkout lacks or that .skepignore names, and sends the rest",
         count(lost.count, "file"),
         within(path, lost)
     )
@@ -70,13 +64,8 @@ pub fn not_in_commit(path: &str, lost: &Sample) -> String {
     )
 }
 
-pub fn cannot_keep(path: &str, is_copy: bool) -> String {
-    match is_copy {
-        true => format!("--keep-files {path}: it is mounted read-only, and so has exactly the files that you send"),
-        false => {
-            format!("--keep-files {path}: a node runs an earlier release: upgrade it, or use `--keep-data {path}`")
-        }
-    }
+pub fn cannot_keep(path: &str) -> String {
+    format!("--keep-files {path}: it is mounted read-only, and so has exactly the files that you send")
 }
 
 pub fn data(path: &str) -> String {

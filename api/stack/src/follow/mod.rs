@@ -17,10 +17,9 @@ use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_manifest::reader::is_stack_name;
-use skep_operations::documents::{change, require_version};
+use skep_operations::documents::change;
 use skep_proto::model::Version;
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::follow::{Deployment, Follow, NAME, Retry, Source};
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::rights::Rights;
@@ -67,24 +66,18 @@ pub struct Followed {
 /// Follows a repository, or changes how. Keys and the webhook's secret stay; the newest commit is deployed again.
 ///
 /// # Errors
-/// For an invalid request, and while a manager runs an earlier release.
+/// For an invalid request.
 pub async fn follow(control: &dyn ControlPlane, stack: &str, request: FollowRequest) -> Result<Followed, StackError> {
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
     let state = control.current_state().await?;
-    require_version(&*state, "following a repository")?;
-    if request.no_build || !request.ssh_key.is_empty() || request.flags.is_some() {
-        settings::require_managers(&*state)?;
-    }
     if !request.environment.is_empty() {
-        check_environment(&*state, stack, &request.environment)?;
+        check_environment(stack, &request.environment)?;
     }
     let next = |stored: Option<Follow>| -> Result<Follow, ControlError> {
         let source = source::changed(stored.as_ref().map(|old| &old.source), &request);
-        let follow = with_source(stored, &source.map_err(ControlError::InvalidArgument)?, &request);
-        // A leader of 0.4.0 deploys the same commit again only if it has no record of it.
-        Ok(if state.managers_support(Feature::Stacks) { follow } else { Follow { last: None, ..follow } })
+        Ok(with_source(stored, &source.map_err(ControlError::InvalidArgument)?, &request))
     };
     // A refused request must change no variables, and the deployment must find them.
     next(state.document(&Follow::path(stack)).and_then(|stored| stored.read().ok()))?;
@@ -96,8 +89,7 @@ pub async fn follow(control: &dyn ControlPlane, stack: &str, request: FollowRequ
     })
 }
 
-fn check_environment(state: &dyn ClusterState, stack: &str, environment: &str) -> Result<(), StackError> {
-    crate::previews::require_managers(state)?;
+fn check_environment(stack: &str, environment: &str) -> Result<(), StackError> {
     if environment.starts_with(skep_proto::model::stack::previews::PREFIX) {
         return Err(StackError::Invalid("previews follow their branches by `skep preview set --branches`".into()));
     }
@@ -138,9 +130,8 @@ pub async fn unfollow(control: &dyn ControlPlane, stack: &str) -> Result<(), Sta
 /// Has the leader deploy the newest commit again, also after a failure or a rollback.
 ///
 /// # Errors
-/// When the stack follows no repository, and while a manager runs an earlier release.
+/// When the stack follows no repository.
 pub async fn retry(control: &dyn ControlPlane, stack: &str, retry: Retry) -> Result<(), StackError> {
-    settings::require_managers(&*control.current_state().await?)?;
     let next = |stored: Option<Follow>| {
         let follow = stored.ok_or_else(|| not_followed(stack))?;
         Ok(Follow { requests: follow.requests + 1, retry: Some(retry.clone()), ..follow })

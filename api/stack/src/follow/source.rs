@@ -29,7 +29,6 @@ pub struct FollowRequest {
     pub password: String,
     pub certificates: String,
     pub known_hosts: String,
-    // 0.4.0 refuses the fields below, so they are sent only when they are used.
     /// A private key in place of the deploy key.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ssh_key: String,

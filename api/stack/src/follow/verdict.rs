@@ -17,6 +17,7 @@ use crate::sealed::Vault;
 const POLL: Duration = Duration::from_millis(200);
 /// Lines shown of the log of a failed task.
 const LOG_LINES: usize = 10;
+const REMOVED: &str = "its release was removed";
 
 /// Waits for the verdict, for no longer than the deployment's flags say. The leader ends a release that makes no progress.
 pub async fn of(
@@ -25,12 +26,16 @@ pub async fn of(
     stack: &str,
     current: &Deployment,
 ) -> Result<(), Failure> {
-    // The release is found by its revision, since a leader of 0.5.0 may have recorded another number, or none.
+    // The release is found by its revision, because the stored number of a release may be missing or outdated.
     let own = StoredRelease::all(&*control.state(), stack).into_iter().map(|one| one.release);
     let own = own
         .rev()
         .find(|one| Some(one.revision) == current.revision && (current.apply.is_some() || one.state.is_open()));
-    let Some(number) = own.map(|own| own.number).or(current.apply) else { return Ok(()) };
+    let number = match own {
+        Some(own) => own.number,
+        None if current.apply.is_none() => return Ok(()),
+        None => return Err(Failure::new(Cause::Release, REMOVED.to_owned())),
+    };
     let timeout = current.flags.as_ref().and_then(|flags| flags.timeout.as_deref());
     let limit = timeout.and_then(parse_lenient_duration).filter(|limit| !limit.is_zero());
     let start = Instant::now();
@@ -41,7 +46,7 @@ pub async fn of(
             Some(State::Superseded { by_revision, .. }) => {
                 break format!("another apply (revision {by_revision}) has replaced this release");
             }
-            None => break "its release was removed".to_owned(),
+            None => break REMOVED.to_owned(),
             Some(State::Running | State::Undoing(_)) => match limit.filter(|limit| start.elapsed() >= *limit) {
                 Some(limit) => break format!("not done after {} s; the cluster continues", limit.as_secs()),
                 None => sleep(POLL).await,

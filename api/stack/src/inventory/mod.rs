@@ -66,11 +66,9 @@ pub fn list(state: &dyn ClusterState, stack: &str) -> Result<Vec<Listed>, StackE
 pub async fn note_reset(control: &dyn skep_backend::ControlPlane, stack: &str) -> Result<(), StackError> {
     use skep_proto::model::stack::{NAME, Stack};
     let state = control.current_state().await?;
-    if state.managers_support(skep_proto::model::feature::Feature::Stacks) {
-        let emptied_at = state.index() + 1;
-        let note = |stored: Option<Stack>| Ok(Stack { emptied_at, ..stored.unwrap_or_else(|| Stack::new(stack)) });
-        skep_operations::documents::change(control, (stack, NAME), note).await?;
-    }
+    let emptied_at = state.index() + 1;
+    let note = |stored: Option<Stack>| Ok(Stack { emptied_at, ..stored.unwrap_or_else(|| Stack::new(stack)) });
+    skep_operations::documents::change(control, (stack, NAME), note).await?;
     Ok(())
 }
 

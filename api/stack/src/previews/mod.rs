@@ -27,7 +27,6 @@ use futures_util::StreamExt;
 use skep_backend::state::{ClusterState, Followed};
 use skep_backend::{ControlError, ControlPlane};
 use skep_operations::documents;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::follow::Follow;
 use skep_proto::model::repository::Confidential;
 use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
@@ -53,7 +52,6 @@ pub async fn open(control: &dyn ControlPlane, stack: &str) -> Result<Vec<String>
         return Err(StackError::Invalid(format!("{stack:?} is not the name of a preview")));
     };
     let state = control.current_state().await?;
-    require_managers(&*state)?;
     let (is_taken, now) = (is_taken(&*state, stack), state.now());
     let previews = change(control, project, |previews| {
         places::take(previews, stack, is_taken, now).map_err(|why| format!("{stack} cannot begin: {why}"))
@@ -166,13 +164,6 @@ fn is_taken(state: &dyn ClusterState, stack: &str) -> bool {
 pub(crate) fn stacks(state: &dyn ClusterState, project: &str) -> BTreeSet<String> {
     // A document that cannot be read is a finding, and grants nothing.
     state.previews(project).map(|previews| previews.stacks.into_keys().collect()).unwrap_or_default()
-}
-
-pub(crate) fn require_managers(state: &dyn ClusterState) -> Result<(), StackError> {
-    if state.managers_support(Feature::Previews) {
-        return Ok(());
-    }
-    Err(refused("a manager runs a release without environments and previews: upgrade all managers first".to_owned()))
 }
 
 /// Does nothing for a stack that is no preview.

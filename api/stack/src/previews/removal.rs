@@ -78,7 +78,7 @@ async fn attempt(backend: &Backend, project: &str, stack: &str) -> Result<(), St
         let copy = Storage { name, kind, origin: Origin::Containers, mounts: [].into(), is_replaced: false };
         inventory::delete(backend, &*control.current_state().await?, &copy).await?;
     }
-    let kinds = [Kind::Follow, Kind::Undo, Kind::Release, Kind::ReleasePart, Kind::Points, Kind::Stack];
+    let kinds = [Kind::Follow, Kind::Release, Kind::ReleasePart, Kind::Points, Kind::Stack];
     remove_documents(backend, stack, &kinds).await?;
     let forget = |previews: &mut Previews| {
         previews.stacks.remove(stack);

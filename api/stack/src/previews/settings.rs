@@ -36,7 +36,7 @@ pub struct SettingsChange {
 /// Previews whose branch no longer matches end. The others get the new settings with their next deployment.
 ///
 /// # Errors
-/// For invalid settings, and while a manager runs an earlier release.
+/// For invalid settings.
 pub async fn configure(control: &dyn ControlPlane, project: &str, change: &SettingsChange) -> Result<(), StackError> {
     if !is_stack_name(project) || project.len() > MAX_PROJECT || project_of(&stack_name(project, "1")) != Some(project)
     {
@@ -45,7 +45,6 @@ pub async fn configure(control: &dyn ControlPlane, project: &str, change: &Setti
         )));
     }
     let state = control.current_state().await?;
-    super::require_managers(&*state)?;
     if let Some(from) =
         change.from.as_ref().filter(|from| !from.is_empty() && state.document(&Stack::path(from)).is_none())
     {

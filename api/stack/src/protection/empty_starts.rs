@@ -9,7 +9,6 @@ use skep_backend::ControlPlane;
 use skep_backend::state::ClusterState;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::backup::BackupList;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{EarlierBackup, PART_LINEAGE, Points, has_started_empty};
 use skep_proto::model::{ClusterVolume, VolumeId};
 use tokio::sync::Semaphore;
@@ -39,9 +38,6 @@ impl EmptyStarts {
     pub fn look(&mut self, control: &Arc<dyn ControlPlane>, state: &dyn ClusterState) {
         let mut earlier = std::mem::take(&mut self.questions);
         let Some(cluster) = state.cluster().filter(|cluster| !cluster.backup_targets.is_empty()) else { return };
-        if !state.managers_support(Feature::NamespacePoints) {
-            return;
-        }
         for record in state.volumes().into_iter().filter(|record| has_started_empty(record, state.now())) {
             let Some(namespace) = namespace_of(&record, state) else { continue };
             for target in &cluster.backup_targets {

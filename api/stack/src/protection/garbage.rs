@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::model::backup::RepositoryAccess;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::repository::{Backup, Catalog, Removal};
 use skep_proto::model::stack::points::{Garbage, Points, REPOSITORY, Summary};
 
@@ -54,15 +53,12 @@ impl Run {
     pub async fn collect(&self, latest: &BTreeMap<String, String>) -> Result<(), StackError> {
         let (state, work) = (self.control.current_state().await?, self.work()?);
         let Points { garbage, history, .. } = state.points(&self.stack)?;
-        let (all_nodes_lock, last) = (
-            state.nodes().iter().all(|node| node.supports(Feature::CheckedBackups)),
-            history.last.unwrap_or_default().id,
-        );
+        let last = history.last.unwrap_or_default().id;
         for one in garbage {
             // A target that was removed from the cluster keeps what it has.
             if let Ok(access) = work.access(&one.target, REPOSITORY) {
                 if let Some(id) = one.point.clone() {
-                    self.remove_backup(&access, Removal { id, latest: last.clone(), all_nodes_lock }).await?;
+                    self.remove_backup(&access, Removal { id, latest: last.clone(), all_nodes_lock: true }).await?;
                 }
                 // A point may have been written although its job did not learn that.
                 let points = work.repositories().list(&access, &last).await.map_err(failed)?.backups;
@@ -70,8 +66,11 @@ impl Run {
                     points.iter().filter_map(Summary::of).flat_map(|summary| summary.parts.into_values()),
                 );
                 for (repository, id) in one.parts.clone().into_iter().filter(|(_, id)| !needed.contains(id)) {
-                    let removal =
-                        Removal { id, latest: latest.get(&repository).cloned().unwrap_or_default(), all_nodes_lock };
+                    let removal = Removal {
+                        id,
+                        latest: latest.get(&repository).cloned().unwrap_or_default(),
+                        all_nodes_lock: true,
+                    };
                     self.remove_backup(&work.access(&one.target, &repository)?, removal).await?;
                 }
             }

@@ -11,7 +11,6 @@ use skep_backend::image_transfer::SharedManifest;
 use skep_backend::state::ClusterState;
 use skep_manifest::stack::STACK_LABEL;
 use skep_operations::{Backend, documents};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::image_transfer::{FetchImage, ImageCopies, LocalImages};
 use skep_proto::model::{Node, NodeId, NodeState, sent_files};
 use tokio::sync::watch;
@@ -270,9 +269,8 @@ fn keepers(state: &dyn ClusterState) -> Vec<NodeId> {
     state.nodes().iter().filter(|node| can_keep(node)).map(|node| node.id).collect()
 }
 
-/// An earlier release would let containers run on sent files.
 fn can_keep(node: &Node) -> bool {
-    node.state == NodeState::Ready && node.supports(Feature::Compose)
+    node.state == NodeState::Ready
 }
 
 #[cfg(test)]

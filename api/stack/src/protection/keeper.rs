@@ -15,7 +15,6 @@ use skep_proto::chain;
 use skep_proto::model::Timestamp;
 use skep_proto::model::backup::restored_path;
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::{Job, Points, Stage, Work};
@@ -96,7 +95,7 @@ impl Keeper {
             // Schedules have whole minutes.
             let state = control.state();
             let minute = state.now().0 / 60_000;
-            if looked.replace((state.index(), minute)) != looked && state.managers_support(Feature::StackProtection) {
+            if looked.replace((state.index(), minute)) != looked {
                 if let Some((backend, _)) = &self.engine {
                     images.look(backend, &*state);
                     previews.look(backend, &*state);

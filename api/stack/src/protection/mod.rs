@@ -39,7 +39,6 @@ use skep_backend::{ControlError, ControlPlane};
 use skep_operations::documents;
 use skep_proto::labels::{BACKUP_LABEL, RUN_OF_LABEL, STANDBY_LABEL};
 use skep_proto::model::backup::{BackupHistory, BackupList};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{self, Job, Points, Stage, Work};
 use skep_proto::model::stack::policy::Policy;
 use skep_proto::model::stack::wanted::Wanted;
@@ -47,7 +46,6 @@ use skep_proto::model::stack::{self, Stack, StackChange, policy};
 use skep_proto::model::{Service, ServiceSpec};
 use skep_proto::text::listed;
 
-use crate::settings::require_managers;
 use crate::{StackError, is_stack_name};
 
 /// The error of a job that a client has ended.
@@ -56,25 +54,22 @@ pub const CANCELLED: &str = "it was cancelled";
 /// Replaces the policy of a stack, or without a name the cluster's default.
 ///
 /// # Errors
-/// For an invalid policy, an unknown stack, and while a manager runs an earlier release.
+/// For an invalid policy, and for an unknown stack.
 pub async fn set_policy(control: &dyn ControlPlane, stack: Option<&str>, policy: Policy) -> Result<(), StackError> {
     let (state, work) = (control.current_state().await?, control.protect()?.points());
-    require_managers(&*state)?;
     policy.check().map_err(|error| StackError::Invalid(error.to_string()))?;
     let next_run = work.next_run(&BackupHistory::default(), &policy.protection());
     next_run.map_err(|error| StackError::Invalid(error.to_string()))?;
     if policy.is_on && !policy.protection().target.is_empty() {
         work.access(&policy.protection().target, points::REPOSITORY)?;
     }
-    let covers_namespaces = stack.is_none() && state.managers_support(Feature::NamespacePoints);
-    let policy = Policy { covers_namespaces, ..policy };
+    let policy = Policy { covers_namespaces: stack.is_none(), ..policy };
     let Some(stack) = stack else {
         return Ok(documents::change(control, ("", policy::DEFAULT), |_| Ok(policy.clone())).await.map(drop)?);
     };
     if !is_stack_name(stack) || !(has_content(&*state, stack) || state.document(&Stack::path(stack)).is_some()) {
         return Err(no_stack(stack));
     }
-    check_managers(&*state, stack)?;
     let known = self::policy(&*state, Some(stack))?.unwrap_or_default();
     let storage = Vec::from_iter(Exposure::of(&*state, stack).data.into_iter().map(|one| one.name));
     if let Some(name) = policy
@@ -128,7 +123,6 @@ pub async fn list(control: &dyn ControlPlane, stack: &str, target: &str) -> Resu
 /// While the stack has another, and for what cannot succeed.
 pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> Result<u64, StackError> {
     let state = control.current_state().await?;
-    require_managers(&*state)?;
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
@@ -140,15 +134,9 @@ pub async fn begin(control: &dyn ControlPlane, stack: &str, mut work: Work) -> R
             "the cluster was restored from a backup, and writes to no target until `skep backup-target resume`",
         ));
     }
-    check_managers(&*state, stack)?;
     match &mut work {
         Work::Copy { .. } => return Err(StackError::Invalid("data is copied only for a new preview".into())),
         Work::Restore(points::Restore { snapshots: Some(snapshots), target, .. }) => {
-            if state.nodes().iter().any(|node| node.manager.is_some() && !node.supports(Feature::Reboots)) {
-                return Err(failed(
-                    "a manager runs a release that cannot restore a stack from snapshots: upgrade all managers first",
-                ));
-            }
             if snapshots.stack == stack {
                 return Err(StackError::Invalid("snapshots are restored only as a copy of their stack".into()));
             }
@@ -291,17 +279,6 @@ fn services(state: &dyn ClusterState, stack: &str) -> Vec<Arc<Service>> {
 /// Whether there is anything to back up.
 fn has_content(state: &dyn ClusterState, stack: &str) -> bool {
     is_namespace(state, stack) || !services(state, stack).is_empty()
-}
-
-/// An earlier leader would save and restore the pods of kubectl without their objects.
-fn check_managers(state: &dyn ClusterState, stack: &str) -> Result<(), StackError> {
-    let has_pods = services(state, stack).iter().any(|service| service.spec.is_of_kubectl());
-    if has_pods && !state.managers_support(Feature::NamespacePoints) {
-        return Err(failed(format!(
-            "{stack} has pods of kubectl, whose protection needs release 0.6.0 on all managers"
-        )));
-    }
-    Ok(())
 }
 
 /// Empty for the only one. A second target does not end the backups to the first.

@@ -15,7 +15,6 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::ServiceSpec;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::WorkloadProblem;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, PublishMode};
 use skep_proto::model::stack::points::Interruption;
 use skep_proto::text::clip;
@@ -23,7 +22,7 @@ use tokio::time::timeout;
 
 use super::keeper::Run;
 use super::point::Point;
-use super::{check_managers, failed, services};
+use super::{failed, services};
 use crate::StackError;
 
 /// For the creation of all services. A step that the cluster refuses is planned again for ever.
@@ -33,19 +32,15 @@ const MAX_PROBLEMS: usize = 10;
 
 impl Run {
     pub fn save_objects(&self, state: &Arc<dyn ClusterState>) -> Result<Option<SavedObjects>, StackError> {
-        check_managers(&**state, &self.stack)?;
         match &self.keeper.objects {
-            Some(objects) if state.managers_support(Feature::NamespacePoints) => Ok(objects.save(state, &self.stack)?),
-            Some(_) | None => Ok(None),
+            Some(objects) => Ok(objects.save(state, &self.stack)?),
+            None => Ok(None),
         }
     }
 
     /// Refuses a restore after which the pods could not start. Returns notes.
     pub fn check_objects(&self, state: &Arc<dyn ClusterState>, point: &Point) -> Result<Vec<String>, StackError> {
         let Some(saved) = &point.objects else { return Ok(Vec::new()) };
-        if !state.managers_support(Feature::NamespacePoints) {
-            return Err(failed("the backup has objects of kubectl, which need release 0.6.0 on all managers"));
-        }
         self.objects()?.check(state, saved)?;
         let key = |port: &PortConfig| {
             if port.mode == PublishMode::Ingress { Some((port.protocol, port.published?)) } else { None }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_backend::exposure::data::Copies;
 use skep_backend::state::{ClusterState, GroupFit, ServiceGroup};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::storage::{ORDINAL, SLOT};
 use skep_proto::model::{NodeId, NodeState, ServiceMode, ServiceSpec};
 
@@ -32,12 +31,7 @@ pub fn choose(point: &Point, state: &dyn ClusterState, node_is_off: bool) -> Res
             Some(_) | None => homeless.entry(&part.node).or_default().push(part),
         }
     }
-    let able = Vec::from_iter(
-        state
-            .nodes()
-            .into_iter()
-            .filter(|node| node.state == NodeState::Ready && node.supports(Feature::StackProtection)),
-    );
+    let able = Vec::from_iter(state.nodes().into_iter().filter(|node| node.state == NodeState::Ready));
     for (hostname, parts) in homeless {
         let sibling =
             point.parts.iter().filter(|part| part.node == *hostname).find_map(|part| chosen.get(&part.record)).copied();

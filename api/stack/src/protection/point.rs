@@ -22,7 +22,7 @@ use super::{failed, services};
 use crate::{Request, StackError};
 
 const FORMAT: u32 = 1;
-/// That of a point with [`Point::objects`], which an earlier release would restore without them.
+/// The format of a point that has [`Point::objects`].
 const FORMAT_WITH_OBJECTS: u32 = 2;
 
 /// It has secrets, and so no `Debug`.

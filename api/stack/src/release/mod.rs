@@ -8,7 +8,7 @@
 
 pub(crate) mod packing;
 pub(crate) mod ports;
-pub(crate) mod replaced;
+pub mod replaced;
 #[cfg(test)]
 mod tests;
 pub(crate) mod upkeep;
@@ -21,7 +21,7 @@ use skep_proto::model::stack::release::{Cause, Release};
 
 use skep_proto::text::clip;
 
-use crate::{Answer, CANCELLED, Progress, earlier};
+use crate::{Answer, CANCELLED, Progress};
 
 /// Bytes of a plan, and warnings, that are stored.
 const MAX_PLAN: usize = 32 << 10;
@@ -36,7 +36,7 @@ pub(crate) fn describe(release: &mut Release, answer: &Answer, author: Option<St
 
 /// Whether an apply or an undo has written only a part of the stack so far. No other apply begins then.
 pub(crate) fn is_changing(state: &dyn ClusterState, stack: &str) -> bool {
-    StoredRelease::all(state, stack).iter().any(StoredRelease::is_changing) || earlier::is_applying(state, stack)
+    StoredRelease::all(state, stack).iter().any(StoredRelease::is_changing)
 }
 
 /// How far the writes of a release are. Without a number it is the one that changes the stack, or else the last one.
@@ -50,7 +50,7 @@ pub(crate) fn progress(state: &dyn ClusterState, stack: &str, number: Option<u64
         apply: *number,
         steps: services.len().max(*pending),
         pending: *pending,
-        has_ended: !one.is_changing() && !earlier::is_applying(state, stack),
+        has_ended: !one.is_changing(),
         failures: failure.iter().flat_map(|failure| failure.detail.lines()).map(str::to_owned).collect(),
     })
 }
@@ -60,5 +60,5 @@ pub(crate) fn cancel(state: &dyn ClusterState, stack: &str) -> Vec<Step> {
     let changing = StoredRelease::all(state, stack).into_iter().filter(StoredRelease::is_changing);
     let stop =
         |one: StoredRelease| one.abort(state, CANCELLED).unwrap_or_else(|| one.incomplete(CANCELLED, state.now()));
-    changing.map(stop).chain(earlier::stop(state, stack, CANCELLED)).collect()
+    changing.map(stop).collect()
 }

@@ -9,7 +9,6 @@ use skep_backend::state::ClusterState;
 use skep_operations::Surveys;
 use skep_operations::listeners::{answered, dead_routes, listening};
 use skep_proto::model::awaited_ports::{AwaitedPorts, Page};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
 use skep_proto::model::stack::plan::Refusal;
 use skep_proto::model::stack::wanted::Wanted;
@@ -25,9 +24,6 @@ const OTHER_PORT_AFTER: Duration = Duration::from_secs(3);
 /// Adds the awaited ports to the specs of `changes`. A new service inherits those of the one whose port it takes,
 /// and a service in the network namespace of another one is judged by the ports of that namespace.
 pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &Takeover, changes: &mut [Change]) {
-    if !state.managers_support(Feature::Stacks) {
-        return;
-    }
     let published =
         Vec::from_iter(state.services().into_iter().filter(|service| service.spec.ports().next().is_some()));
     let mut updates = Vec::new();
@@ -43,7 +39,6 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
     let owner = |spec: &ServiceSpec| state.service_named(spec.task.shared_network()?);
     let before = updates.iter().flat_map(|(before, spec)| before.iter().cloned().chain(owner(spec)));
     let before = Vec::from_iter(before.map(|old| old.id));
-    let can_probe_shared = state.nodes().iter().all(|node| node.supports(Feature::SharedPorts));
     let services = state.services();
     let owners = BTreeSet::from_iter(services.iter().filter_map(|service| service.spec.task.shared_network()));
     let changed_owners = updates.iter().filter(|(_, spec)| owners.contains(spec.annotations.name.as_str()));
@@ -62,7 +57,6 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
             ports.clear();
         }
         if let Some(owner) = owner(spec)
-            && can_probe_shared
             && spec.task.restarts_in_place
         {
             let next = next_owners.get(&owner.spec.annotations.name).map_or(&owner.spec, |spec| spec);
@@ -78,7 +72,7 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
 pub async fn record_pages(surveys: &dyn Surveys, state: &dyn ClusterState, changes: &mut [Change]) {
     let judged = changes.iter().filter(|change| change.service().is_some_and(ServiceSpec::is_judged_by_answers));
     let before = Vec::from_iter(judged.filter_map(|change| state.service_named(&change.name)));
-    if before.is_empty() || !state.managers_support(Feature::JudgedAnswers) {
+    if before.is_empty() {
         return;
     }
     let answered = answered(surveys, state, &before).await;

@@ -3,13 +3,11 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use skep_backend::apply::Base64;
 use skep_backend::release::{Earlier, Field, Replaced, StoredRelease};
-use skep_backend::state::ClusterState;
 use skep_proto::model::survey::FoundContainer;
 use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 use skep_wire::convert::{decode, encode};
 
 use super::packing;
-use crate::earlier::undo_documents;
 
 #[derive(Serialize, Deserialize)]
 pub struct Form {
@@ -52,16 +50,16 @@ pub fn pack(replaced: Vec<Replaced>) -> Vec<u8> {
 }
 
 /// What is damaged cannot be put back, and must not keep the release from its verdict.
-pub fn read(state: &dyn ClusterState, of: &StoredRelease) -> Vec<Replaced> {
-    let Some(bytes) = of.unpack(Field::Replaced) else { return undo_documents::read(state, of) };
+pub fn read(of: &StoredRelease) -> Vec<Replaced> {
+    let Some(bytes) = of.unpack(Field::Replaced) else { return Vec::new() };
     packing::unpack::<Vec<Form>>(&bytes).unwrap_or_default().into_iter().map(Replaced::from).collect()
 }
 
 /// Writes a spec in the store's own encoding, which unlike Docker's JSON has its registry credentials.
-pub fn write_spec<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
+fn write_spec<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
     Base64(encode(spec).into()).serialize(serializer)
 }
 
-pub fn read_spec<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<ServiceSpec>, D::Error> {
+fn read_spec<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<ServiceSpec>, D::Error> {
     decode(&Base64::deserialize(deserializer)?.0).map(Box::new).map_err(serde::de::Error::custom)
 }

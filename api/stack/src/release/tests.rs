@@ -131,8 +131,7 @@ fn a_release_is_one_document_that_no_api_returns_whole() {
     cluster.apply("services: {web: {image: 'x:1'}}");
     cluster.store(&cluster.request("services: {web: {image: 'x:2'}}"));
     let state = cluster.state();
-    let others = [Kind::Undo, Kind::ReleasePart, Kind::Apply, Kind::Target].map(|kind| state.documents(&kind.prefix()));
-    assert_eq!((state.configs(), others.concat()), (vec![], vec![]));
+    assert_eq!((state.configs(), state.documents(&Kind::ReleasePart.prefix())), (vec![], vec![]));
     let release = StoredRelease::all(&*state, STACK).pop().unwrap().release;
     assert!(release.specs.is_some() && release.replaced.is_some());
     let shown = serde_json::json!(release);

@@ -1,4 +1,4 @@
-//! Removes what a stack no longer needs of its releases, and has those of earlier versions converted. Pure.
+//! Removes what a stack no longer needs of its releases. Pure.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,8 +9,6 @@ use skep_proto::model::Timestamp;
 use skep_proto::model::document::Kind;
 
 use super::StoredRelease;
-use crate::earlier::configs::Configs;
-use crate::earlier::{convert, undo_documents};
 
 /// A release whose specs were removed is kept this long for its clients, if it is among the `KEPT` newest.
 const KEPT_FOR: Duration = Duration::from_secs(3600);
@@ -18,12 +16,12 @@ const KEPT: usize = 20;
 
 /// Returns the steps for a stack without an open release, and when to look again.
 pub fn plan(state: &dyn ClusterState, stack: &str, now: Timestamp) -> (Vec<Step>, Option<Timestamp>) {
-    let (all, configs) = (Vec::from_iter(StoredRelease::each(state, stack).flatten()), Configs::of(state, stack));
-    let with_specs = all.iter().filter(|one| one.release.specs.is_some()).map(|one| one.release.number);
-    let mut without_verdict = BTreeSet::from_iter(with_specs.chain(configs.revisions.keys().copied()));
-    let mut steps = undo_documents::remove(state, stack);
+    let all: Vec<StoredRelease> = StoredRelease::each(state, stack).flatten().collect();
+    let with_specs = all.iter().filter(|one| one.release.specs.is_some());
+    let mut without_verdict: BTreeSet<u64> = with_specs.map(|one| one.release.number).collect();
+    let mut steps = Vec::new();
     for (newer, StoredRelease { document, release, .. }) in all.iter().rev().enumerate() {
-        let is_needed = release.has_begun() && without_verdict.remove(&release.revision);
+        let is_needed = !release.is_unjudged && without_verdict.remove(&release.revision);
         let is_expired = newer >= KEPT || now >= document.meta.updated_at.after(KEPT_FOR);
         steps.extend((release.specs.is_none() && !is_needed && is_expired).then(|| Step::remove(document)));
     }
@@ -32,9 +30,5 @@ pub fn plan(state: &dyn ClusterState, stack: &str, now: Timestamp) -> (Vec<Step>
         |name: &str| state.document(&Kind::Release.path(stack, name.split('.').next().unwrap_or(name))).is_some();
     let parts = state.documents(&Kind::ReleasePart.path(stack, ""));
     steps.extend(parts.iter().filter(|part| !has_release(part.name())).map(|part| Step::remove(part)));
-    if steps.is_empty() {
-        steps.extend(convert::step(state, stack, &all, &configs, now));
-    }
-    let pause = if configs.revisions.is_empty() { (!all.is_empty()).then_some(KEPT_FOR) } else { Some(convert::QUIET) };
-    (steps, pause.map(|pause| now.after(pause)))
+    (steps, (!all.is_empty()).then(|| now.after(KEPT_FOR)))
 }

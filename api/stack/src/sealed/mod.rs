@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use skep_backend::state::ClusterState;
 use skep_backend::{ControlError, ControlPlane};
 use skep_manifest::reader::is_stack_name;
-use skep_operations::documents::{change, require_version};
+use skep_operations::documents::change;
 use skep_proto::model::FileKind;
 use skep_proto::model::document::Kind;
 use skep_proto::model::document::records::SealingKey;
@@ -56,12 +56,11 @@ pub fn is_encrypted(content: &[u8]) -> bool {
 /// Creates the cluster's key on first use.
 ///
 /// # Errors
-/// For an invalid name, while a manager runs an earlier release, and when the key cannot be read or stored.
+/// For an invalid name, and when the key cannot be read or stored.
 pub async fn recipient(control: &dyn ControlPlane, stack: &str) -> Result<Recipient, StackError> {
     if !is_stack_name(stack) {
         return Err(StackError::Invalid(format!("{stack:?} is not a valid name of a stack")));
     }
-    require_version(&*control.current_state().await?, "an encrypted secret")?;
     let new = || SealingKey { key: Confidential(hex::encode(rand::random::<[u8; 32]>())) };
     let key = change(control, ("", KEY), |stored| Ok::<_, ControlError>(stored.unwrap_or_else(new))).await?;
     let owner = key_owner(&*control.state(), stack);

@@ -15,8 +15,7 @@ use skep_backend::apply::{Facts, History, Remarks, Resolved};
 use skep_backend::state::ClusterState;
 use skep_io::thread::Workers;
 use skep_operations::Surveys;
-use skep_proto::model::feature::Feature;
-use skep_proto::model::stack::plan::{Loss, Prune, Refusal};
+use skep_proto::model::stack::plan::{Loss, Prune};
 use skep_proto::model::stack::wanted::checkout::FileIdentity;
 use skep_proto::model::survey::SurveyQuery;
 use skep_proto::model::{NodeId, NodeState};
@@ -42,11 +41,6 @@ pub struct Resolver<'a> {
 impl Resolver<'_> {
     /// Rewrites the wanted services.
     pub async fn run(&self, mut request: Request) -> Result<(Request, Remarks), StackError> {
-        if request.wanted.checkout.is_some() && self.has_earlier_managers() {
-            self.limit.iter().try_for_each(|limit| limit.check_request(&request, &*self.state))?;
-            let result = unresolved(&mut request);
-            return Ok((request, result));
-        }
         self.find_checkout(&mut request).await;
         let (request, mut facts) = (Arc::new(request), Facts::default());
         let history = self.history(&request).await?;
@@ -163,11 +157,6 @@ impl Resolver<'_> {
         Ok(self.workers.run(work).await.map_err(internal)?)
     }
 
-    fn has_earlier_managers(&self) -> bool {
-        let nodes = self.state.nodes();
-        nodes.iter().any(|node| node.manager.is_some() && !node.supports(Feature::Compose))
-    }
-
     /// Sets the checkout's node if this one sees the client's directory.
     async fn find_checkout(&self, request: &mut Request) {
         let (Some(nodes), Some(checkout), None) = (self.surveys, &mut request.wanted.checkout, self.limit) else {
@@ -206,21 +195,4 @@ fn with_specs(request: &Request, result: &Resolved) -> Request {
     let mut request = request.clone();
     request.wanted.services.extend(result.services.clone());
     request
-}
-
-/// While a manager of an earlier release would drop the record, mounts mean what they meant in that release.
-fn unresolved(request: &mut Request) -> Remarks {
-    let mut result = Remarks::default();
-    let Some(checkout) = request.wanted.checkout.take() else { return result };
-    for (name, _) in checkout.services.iter().filter(|(_, mounts)| !mounts.volumes_from.is_empty()) {
-        let message = "volumes_from: a manager runs an earlier release of skep: upgrade all managers first".to_owned();
-        result.refusals.push(Refusal { about: name.clone(), message });
-    }
-    let has_mounts = |spec: &skep_proto::model::ServiceSpec| spec.mounts().next().is_some();
-    result.notes.extend(request.wanted.services.values().any(has_mounts).then(|| {
-        "a manager runs an earlier release of skep: until all are upgraded, no files are sent, and services that share \
-         storage may get a copy each"
-            .to_owned()
-    }));
-    result
 }

@@ -54,7 +54,7 @@ pub async fn compare(
     losses
 }
 
-/// A node of release 0.5.0 reports no digests, so only a missing or a remaining file shows there.
+/// Without a digest from the node, only a missing or a remaining file shows.
 fn lacks(survey: &Survey, source: &str, (name, digest): &Edit) -> bool {
     let file = format!("{source}{name}");
     survey.paths.contains_key(&file) != digest.is_some()

@@ -134,9 +134,6 @@ pub struct RollbackFlags {
     /// Keep the services' current secrets instead of restoring the revision's secrets
     #[arg(long)]
     keep_secrets: bool,
-    /// Accepted as in earlier releases; a rollback builds nothing
-    #[arg(long = "no-build", hide = true)]
-    _no_build: bool,
     #[command(flatten)]
     how: ApplyOptions,
 }
@@ -234,7 +231,7 @@ pub async fn run(command: StackCommand, client: &Client) -> anyhow::Result<()> {
 }
 
 pub async fn roll_back(flags: RollbackFlags, client: &Client) -> anyhow::Result<()> {
-    let RollbackFlags { stack, revision, dry_run, keep_secrets, how, .. } = flags;
+    let RollbackFlags { stack, revision, dry_run, keep_secrets, how } = flags;
     let (stack, revision) = stack.with_revision(revision, client).await?;
     if dry_run {
         return super::apply::show_rollback(client, rollback(client, &stack, revision, keep_secrets).await?, &how)

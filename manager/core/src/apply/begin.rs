@@ -8,7 +8,6 @@ use skep_cluster::release::{
 };
 use skep_cluster::state::ClusterState;
 use skep_proto::model::dependency::Condition;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::plan::{Plan, Step};
 use skep_proto::model::stack::release::{Part, Release, State};
 use skep_proto::model::task::RestartCondition;
@@ -16,7 +15,7 @@ use skep_proto::model::{Service, ServiceSpec, Timestamp};
 use skep_proto::reference::Reference;
 use skep_proto::text::clip;
 
-/// A release has the same number as its revision, unless it repeats one of 0.5.0 that is not converted yet.
+/// A release has the same number as its revision, unless it repeats that revision after a later one was removed.
 #[derive(Clone, Copy)]
 pub struct Number {
     pub revision: u64,
@@ -67,8 +66,7 @@ pub fn release(
         source: clip(proposal.source).to_owned(),
         services: accepted.awaited.iter().map(|name| (name.clone(), unwritten(name))).collect(),
         // Swarm and Kubernetes undo nothing, and a rollback is never rolled back.
-        can_undo: (proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment)
-            && state.managers_support(Feature::Stacks),
+        can_undo: proposal.wanted.checkout.is_some() || proposal.wanted.is_amendment,
         ..Release::default()
     };
     let (mut replaced, mut removed) =
@@ -120,7 +118,7 @@ pub fn release(
         }
         replaced
             .retain(|_, one| has_served(&one.name) || other.release.services.get(&one.name) != Some(&Part::Created));
-        let before = (proposal.read_replaced)(state, other);
+        let before = (proposal.read_replaced)(other);
         // An undo does not bring back a service whose storage has passed to a service that has served, because both
         // would write to that storage.
         let served = other.release.services.keys().filter(|name| has_served(name));

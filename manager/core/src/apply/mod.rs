@@ -28,14 +28,13 @@ use skep_cluster::apply::{
 use skep_cluster::state::ClusterState;
 use skep_proto::labels::FILE_LABEL;
 use skep_proto::model::document::Unreadable;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::secret::EMPTY_LABEL;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::StackChange;
 use skep_proto::model::stack::plan::{Loss, Plan, Refusal, Step};
 use skep_proto::model::stack::revision::{Revision, are_same};
 use skep_proto::model::stack::wanted::Wanted;
-use skep_proto::model::{Config, Dialect, Document, FileKind, ServiceSpec};
+use skep_proto::model::{Dialect, Document, FileKind, ServiceSpec};
 
 use self::plan::{Observed, plan, remembered};
 
@@ -73,10 +72,9 @@ pub(crate) fn decide(
         return Ok(Decision { plan, refusals, warnings, accepted: None, apply: None });
     }
     let change = StackChange { storage: Some(storage), protection: wanted.directives.protection.clone() };
-    if state.managers_support(Feature::Stacks) && stack.clone().with(change.clone()) != stack {
+    if stack.clone().with(change.clone()) != stack {
         changes.insert(0, Change::new(&wanted.name, Object::Stack(Box::new(change))));
     }
-    changes.extend(history.obsolete.iter().map(|config| removal(config)));
     let whole = remembered(wanted, &plan, &observed);
     // An apply of unchanged files succeeds only when their release does. Retries share one revision, so that they do
     // not push the good revisions out of the history.
@@ -154,10 +152,6 @@ fn whole_plan(
     plan.losses.extend(environments::shared_storage(wanted, state)?);
     one_offs::complete(&mut plan, wanted, observed, state);
     Ok(plan)
-}
-
-fn removal(config: &Config) -> Change {
-    Change::new(&config.spec.annotations.name, Object::NoFile(FileKind::Config, config.id.to_string()))
 }
 
 /// The removals of secrets and configs that the plan would have if it had been made with `history`.

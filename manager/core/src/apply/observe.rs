@@ -7,7 +7,6 @@ use skep_cluster::release::with_network_names;
 use skep_cluster::state::ClusterState;
 use skep_proto::labels::{FILE_LABEL, STACK_LABEL};
 use skep_proto::model::container::Mount;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::network::IpamConfig;
 use skep_proto::model::service::UpdateState;
 use skep_proto::model::stack::plan::Refusal;
@@ -32,12 +31,9 @@ pub fn observe(
         unsettled: history.unsettled.clone(),
         held: held(history),
         namespaces: applied_pods(state, wanted),
+        can_restart_in_place: true,
         ..Observed::default()
     };
-    observed.can_restart_in_place = observed
-        .nodes
-        .iter()
-        .all(|node| node.supports(Feature::RestartsInPlace) || node.description.hostname.is_empty());
     let networks = state.networks();
     let open = networks.iter().filter(|found| !found.spec.internal);
     observed.open_networks = open.map(|found| found.spec.annotations.name.clone()).collect();

@@ -138,7 +138,7 @@ pub fn restored_one_offs(wanted: &Wanted, revisions: &[Revision]) -> BTreeSet<St
         let mut same = revisions.iter().enumerate().filter(|(_, revision)| comparable(&revision.wanted) == own);
         same.any(|(at, revision)| match revisions.get(at + 1).and_then(|next| next.completed_before.as_ref()) {
             Some(completed) => completed.contains(name),
-            // Earlier releases of skep did not record which one-offs had completed.
+            // No later revision has recorded which one-offs had completed.
             None => !revision.failed && (spec.mode.is_job() || awaited.contains(name)),
         })
     };

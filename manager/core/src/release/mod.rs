@@ -53,8 +53,8 @@ fn advance(
     now: Timestamp,
 ) -> Vec<Action> {
     let (release, meta) = (&one.release, one.document.meta);
-    let replaced = || read(state, one);
-    let mut others = all.iter().map(|other| &other.release).filter(|own| own.has_begun());
+    let replaced = || read(one);
+    let mut others = all.iter().map(|other| &other.release);
     let successor = others.find_map(|other| Some((other.revision, *other.supersedes.get(&release.number)?)));
     let step = match (&release.state, release.written, successor) {
         (State::Undoing(failure), ..) => {

@@ -94,9 +94,8 @@ pub(super) fn advance(
             Some(one.with_state(State::Undoing(with(Undo { began: Some(now), versions, ..undo.clone() }))))
         }
         Some(began) => {
-            // Only a manager of an earlier version begins an apply during an undo, and so supersedes the release.
-            let replaced = if is_superseded { Vec::new() } else { replaced() };
-            let removals = if is_superseded { Vec::new() } else { removals(state, undo) };
+            let replaced = replaced();
+            let removals = removals(state, undo);
             if !removals.is_empty() {
                 return removals;
             }
@@ -113,7 +112,7 @@ pub(super) fn advance(
                 return steps;
             }
             if waiting.is_empty() {
-                let apply = Some(next_number(state, one.stack()) - u64::from(is_superseded));
+                let apply = Some(next_number(state, one.stack()));
                 Some(one.with_state(State::Undoing(with(Undo { apply, done: BTreeSet::new(), ..undo.clone() }))))
             } else {
                 let why = format!("{} did not start: run `docker compose up`", listed(&waiting, "and"));

@@ -1,12 +1,11 @@
 //! The revisions of a stack, as a plan reads them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
+use skep_proto::model::ServiceSpec;
 use skep_proto::model::stack::release::State;
 use skep_proto::model::stack::revision::Revision;
 use skep_proto::model::stack::wanted::Wanted;
-use skep_proto::model::{Config, ServiceSpec};
 
 /// Older revisions are deleted.
 const MAX_REVISIONS: usize = 10;
@@ -21,8 +20,6 @@ pub struct History {
     pub unsettled: BTreeMap<String, ServiceSpec>,
     /// Those of all revisions, also of incomplete ones.
     pub numbers: BTreeSet<u64>,
-    /// The configs that an incomplete apply of an earlier manager has left. The next apply removes them.
-    pub obsolete: Vec<Arc<Config>>,
 }
 
 impl History {

@@ -84,7 +84,7 @@ pub struct Decision {
 pub struct Accepted {
     /// The number of the release that the apply has begun; `None` if there is nothing to do.
     pub apply: Option<u64>,
-    /// The release to watch: that of the apply, or an open one of the same files. A daemon of 0.4.0 has none.
+    /// The release to watch: that of the apply, or an open one of the same files.
     pub release: Option<u64>,
     /// The revision that the stack has afterwards.
     pub revision: u64,

@@ -1,7 +1,6 @@
-//! Shows the specs of releases as the configs that stored them up to 0.5.0, named `STACK.revision.NUMBER.PART`.
+//! Shows the specs of releases as configs, named `STACK.revision.NUMBER.PART`.
 //!
-//! Clients of 0.1.0 and 0.2.0 read a stack's history from these configs. Every client removes a stack object by object, and
-//! ends its history by removing them.
+//! Every client removes a stack object by object, and ends its history by removing these configs.
 
 use std::sync::Arc;
 
@@ -104,17 +103,12 @@ pub fn for_new(bytes: &[u8], state: &dyn ClusterState) -> AsConfig {
     AsConfig { id: ConfigId(id), version: state.index(), created_at: state.now(), labels: Labels::new() }
 }
 
-/// For specs that were stored in this config, and perhaps in further ones.
-pub fn for_converted(Config { id, meta, spec }: &Config) -> AsConfig {
-    let labels = added_labels(&spec.annotations.labels);
-    AsConfig { id: *id, version: meta.version.0, created_at: meta.created_at, labels }
-}
-
 fn id_of(first: ConfigId, position: usize) -> ConfigId {
     ConfigId(first.0.wrapping_add(position as u128))
 }
 
-fn added_labels(all: &Labels) -> Labels {
+/// The labels of a config without those that say which revision it is.
+pub fn added_labels(all: &Labels) -> Labels {
     let mut labels = all.clone();
     labels.retain(|key, _| ![STACK_LABEL, REVISION_LABEL, PART_LABEL].contains(&key.as_str()));
     labels

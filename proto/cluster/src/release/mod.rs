@@ -10,10 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::labels::REVISION_LABEL;
 use skep_proto::model::document::{Kind, Unreadable};
 use skep_proto::model::stack::release::{Cause, Failure, Release, State, Undo, Written};
-use skep_proto::model::{Annotations, Document, DocumentId, Timestamp};
+use skep_proto::model::{Document, DocumentId, Timestamp};
 
 pub use self::member::{Member, STARTED};
 pub use self::packed::{Field, PART_BYTES};
@@ -128,11 +127,9 @@ pub fn next_number(state: &dyn ClusterState, stack: &str) -> u64 {
     after.chain(all.iter().filter_map(|one| one.undo()?.apply)).max().unwrap_or(1)
 }
 
-/// Whether the stack has the specs of any release, also in the configs of an earlier version.
+/// Whether the stack has the specs of any release.
 pub fn has_history(state: &dyn ClusterState, stack: &str) -> bool {
-    let is_revision = |config: &Annotations| config.is_of(stack) && config.labels.contains_key(REVISION_LABEL);
     StoredRelease::each(state, stack).any(|one| one.is_ok_and(|one| one.release.specs.is_some()))
-        || state.configs().iter().any(|config| is_revision(&config.spec.annotations))
 }
 
 /// When each release and each undo began to change its stack, with the number of the release.

@@ -6,8 +6,8 @@ use skep_proto::model::{NetworkSpec, NodeId, ServiceSpec};
 use super::StoredRelease;
 use crate::state::ClusterState;
 
-/// Unpacks what a release has replaced. An API supplies it, since it knows the stored forms.
-pub type ReadReplaced = fn(&dyn ClusterState, &StoredRelease) -> Vec<Replaced>;
+/// Unpacks what a release has replaced. An API supplies it, since it knows the stored form.
+pub type ReadReplaced = fn(&StoredRelease) -> Vec<Replaced>;
 
 /// An object as it was before a release changed or removed it.
 #[derive(Clone)]

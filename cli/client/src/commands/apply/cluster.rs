@@ -87,20 +87,12 @@ pub async fn last_revision(client: &Client, stack: &str) -> anyhow::Result<Optio
     Ok(get::<Vec<RevisionJson>>(client, &path(stack, "revisions?last=true")).await?.pop().map(|last| last.0))
 }
 
-/// A daemon of an earlier release runs the pods of its time.
 pub async fn context(client: &Client, stack: &str) -> anyhow::Result<StackContext> {
-    match client.call(Method::GET, &path(stack, "context"), None).await {
-        Err(error) if is_unknown(&error) => Ok(StackContext::default()),
-        answer => serde_json::from_slice(&answer?).context("the daemon's answer has an unexpected form"),
-    }
+    get(client, &path(stack, "context")).await
 }
 
-/// A daemon of an earlier release returns none.
 pub async fn values(client: &Client, stack: &str) -> anyhow::Result<Values> {
-    match client.call(Method::GET, &path(stack, "variables"), None).await {
-        Err(error) if is_unknown(&error) => Ok(Values::default()),
-        answer => serde_json::from_slice(&answer?).context("the daemon's answer has an unexpected form"),
-    }
+    get(client, &path(stack, "variables")).await
 }
 
 /// Returns notes.
@@ -121,12 +113,9 @@ pub async fn export(client: &Client, stack: &str, format: &str) -> anyhow::Resul
     get(client, &path(stack, &format!("export?format={format}"))).await
 }
 
-/// Stops the apply that is in progress. Daemons of earlier releases have none.
+/// Stops the apply that is in progress.
 pub async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
-    match client.call(Method::DELETE, &path(stack, "apply"), None).await {
-        Err(error) if !is_unknown(&error) => Err(error),
-        _ => Ok(()),
-    }
+    client.call(Method::DELETE, &path(stack, "apply"), None).await.map(drop).map_err(explained)
 }
 
 /// The last apply of a stack, while the cluster remembers it.

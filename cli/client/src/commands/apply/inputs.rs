@@ -9,7 +9,7 @@ use clap::Args;
 use serde::de::IgnoredAny;
 use skep_manifest::compose::dotenv;
 use skep_manifest::compose::variables::EnvFile;
-use skep_manifest::reader::{Isolated, MOST_FILES, STANDARD_INPUT, VariableFile};
+use skep_manifest::reader::{MOST_FILES, STANDARD_INPUT, VariableFile};
 use skep_manifest::{Disk, Input, Opened, Options, Problems, yaml};
 use skep_proto::model::stack::wanted::sources::{Environment, Sources};
 use skep_proto::text::{decode, matches};
@@ -50,9 +50,6 @@ pub struct InputFlags {
     /// Look up all image tags in their registries again; a tag that has moved counts as a change
     #[arg(long)]
     pub(super) pull: bool,
-    /// Read no other files, and no variables of the environment
-    #[arg(long, hide = true)]
-    isolated: bool,
     #[arg(skip)]
     is_swarm: bool,
     #[arg(skip)]
@@ -106,15 +103,13 @@ impl Disk for RealDisk {
 pub struct InputFiles {
     inputs: Vec<Input>,
     options: Options,
-    isolated: bool,
     disk: RealDisk,
 }
 
 impl InputFiles {
     /// Determines the name of the stack.
     pub fn open(&self) -> Opened<'_> {
-        let disk: &dyn Disk = if self.isolated { &Isolated } else { &self.disk };
-        skep_manifest::open(&self.inputs, &self.options, disk)
+        skep_manifest::open(&self.inputs, &self.options, &self.disk)
     }
 
     /// Adds what the cluster has for the stack. `last` are the files of its last release, whose `.env` a clone lacks.
@@ -224,7 +219,6 @@ impl InputFlags {
     fn environment(&self) -> BTreeMap<String, String> {
         match &self.vault {
             Some(vault) => vault.variables.clone(),
-            None if self.isolated => BTreeMap::new(),
             None => environment(),
         }
     }
@@ -278,7 +272,7 @@ impl InputFlags {
             ..Options::default()
         };
         let disk = self.disk(&options.directory);
-        Ok(InputFiles { inputs, options, isolated: self.isolated, disk })
+        Ok(InputFiles { inputs, options, disk })
     }
 
     /// The files that are read, with those of variables; `-` for standard input.

@@ -18,7 +18,6 @@ mod production_dotenv;
 mod wait;
 mod watch;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -362,7 +361,7 @@ pub async fn apply(
         print(&answer, flags.output)?;
     }
     answer.warnings.iter().for_each(|warning| eprintln!("warning: {}", warning.trim_end()));
-    let Accepted { apply, release, awaited, .. } = answer.accepted.context("the daemon did not accept the apply")?;
+    let Accepted { apply, release, .. } = answer.accepted.context("the daemon did not accept the apply")?;
     let show = match flags.output {
         _ if flags.quiet => Show::Nothing,
         Output::Json => Show::Json,
@@ -377,21 +376,10 @@ pub async fn apply(
     if flags.wait == Until::Written || flags.detach {
         return Ok(());
     }
+    // Without a release, nothing has changed and no service is awaited.
+    let Some(number) = release else { return Ok(()) };
     let stopped = || "stopped waiting; the cluster has all changes, and continues to apply them".to_owned();
-    match release {
-        Some(number) => {
-            interrupt.or(wait::wait(client, (&request.wanted, number), flags.wait, timeout, show), stopped).await
-        }
-        None => interrupt.or(wait_for_each(client, &awaited, timeout), stopped).await,
-    }
-}
-
-/// A daemon of 0.4.0 has no releases, so this waits as `service update` does.
-async fn wait_for_each(client: &Client, services: &BTreeSet<String>, timeout: Duration) -> anyhow::Result<()> {
-    let all = services.iter().map(|name| super::service::wait_until_converged(client, name));
-    let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
-    let ended = tokio::time::timeout(limit, futures_util::future::try_join_all(all)).await;
-    ended.with_context(|| format!("not done after {} s; the cluster continues", timeout.as_secs()))?.map(drop)
+    interrupt.or(wait::wait(client, (&request.wanted, number), flags.wait, timeout, show), stopped).await
 }
 
 /// The failures of an apply, and what the user can do.

@@ -1,7 +1,7 @@
 //! Chooses between Swarm's life cycle and Compose's, and the policy of a service without `restart`.
 //!
-//! A service keeps its life cycle until its file asks for the other one. So the stacks of releases before 0.5.0 keep
-//! Swarm's, and pass it on to the services that they gain.
+//! A service keeps its life cycle until its file asks for the other one. A stack whose services all have Swarm's life
+//! cycle passes it on to the services that it gains.
 
 use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::stack::plan::Difference;
@@ -24,7 +24,7 @@ pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, obser
         Some(seen) => seen.task.restarts_in_place && !asks_for_swarm(name, of),
         None => is_asked && (of.is_rollback || !keeps_swarm(of, observed)),
     };
-    // A default that an earlier release gave the service changes when its tasks are replaced for another reason.
+    // A default that the service has already changes when its tasks are replaced for another reason.
     let condition = seen.map(|seen| seen.task.restart.clone().unwrap_or_default().condition);
     if is_in_place || condition != Some(RestartCondition::Any) {
         set(&mut spec, is_in_place, of);

@@ -102,8 +102,8 @@ impl Merge {
         ServiceSpec { storage: wanted.storage.clone(), ..merged }.canonical()
     }
 
-    /// The wanted spec without the defaults that this release of skep adds and that earlier releases or other clients
-    /// did not. These defaults wait for a change that replaces the tasks anyway.
+    /// The wanted spec without the defaults that the present spec lacks. These defaults wait for a change that
+    /// replaces the tasks anyway.
     fn without_minor(&self, written: &ServiceSpec, files: &Wanted, observed: &Observed) -> ServiceSpec {
         let (Self { seen, wanted, .. }, name) = (self, &written.annotations.name);
         let mut urgent = wanted.clone();
@@ -115,8 +115,8 @@ impl Merge {
         if observed.lacks_folder.contains(name) {
             return urgent;
         }
-        // A field that the files have changed since the last apply is never postponed. Earlier releases of skep did not
-        // record enough to find such fields.
+        // A field that the files have changed since the last apply is never postponed. A revision without origins has
+        // not recorded enough to find such fields.
         let is_known = observed.last.as_ref().is_some_and(|last| !last.origins.is_empty());
         let unchanged = if is_known { self.towards(wanted) } else { seen.clone() };
         for mount in urgent.task.containers.iter_mut().take(1).flat_map(|container| &mut container.mounts) {
@@ -154,7 +154,7 @@ fn creates_folder(mount: &Mount) -> bool {
 /// Whether `new` only adds the defaults of `skep apply` to a service without an `update_config`. The defaults take
 /// effect with the service's next update, so they need not be written before it.
 fn adds_update_defaults(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    // Until 0.4.0, only a route made a service start first.
+    // A service without a route that was stored before 0.4.0 has the default of stopping first.
     let is_earlier_default = old.update == Some(UpdateConfig::of_apply(UpdateOrder::StopFirst)) && !new.has_routes();
     (old.update.is_none() || is_earlier_default)
         && new.update.as_ref().is_some_and(|update| *update == UpdateConfig::of_apply(update.order))

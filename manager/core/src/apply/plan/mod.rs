@@ -74,8 +74,7 @@ fn networks(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
             plan.steps.push(Step::MakeNetwork { name: name.clone(), spec: spec.clone() });
             continue;
         };
-        // Earlier releases accepted a change of `internal` with a note, so a difference that was already applied is not
-        // refused.
+        // A difference in `internal` that the last revision has already is not refused.
         let last = observed.last.as_ref().and_then(|last| last.networks.get(name));
         let is_new = last.is_some_and(|last| last.internal != spec.internal);
         if wanted.checkout.is_some() && is_new && seen.spec.internal != spec.internal {

@@ -26,8 +26,8 @@ pub(super) fn remove_unused(plan: &mut Plan, wanted: &Wanted, observed: &Observe
         !observed.services.contains_key(service)
             || plan.steps.iter().any(|step| matches!(step, Step::RemoveService { name, .. } if name == service))
     };
-    // A revision that an earlier release of skep stored has no namespaces. Pods that remain although their files are
-    // not given keep their policies.
+    // A stored revision may have no namespaces. Pods that remain although their files are not given keep their
+    // policies.
     let is_unused = |name: &String, pods: &AppliedPods| {
         let mut services = pods.workloads.iter().map(|workload| &workload.service);
         wanted.namespaces.as_ref().map_or(wanted.is_rollback, |all| !all.contains_key(name))

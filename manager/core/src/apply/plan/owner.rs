@@ -22,7 +22,7 @@ pub fn ownership(kind: &str, name: &str, wanted: &Wanted, last: Option<&Wanted>)
         if kind == "service" { last.services.contains_key(name) } else { last.networks.contains_key(name) }
     };
     let Some(last) = last.filter(is_of) else { return Ownership::Foreign };
-    // Revisions of earlier releases have no origins.
+    // A stored revision may have no origins.
     let Some(files) = last.origins.get(&origin_key(kind, name)) else { return Ownership::Uncertain };
     if !files.is_empty() && files.iter().all(|file| covers(&wanted.scope, file)) {
         return Ownership::Owned;

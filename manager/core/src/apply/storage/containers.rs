@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use skep_cluster::apply::Beside;
 use skep_proto::model::container::Mount;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::mount_source::MountSource;
 use skep_proto::model::service_storage::{RelativeMount, is_spread};
 use skep_proto::model::stack::plan::{How, Prune};
@@ -69,7 +68,7 @@ impl<'a> Project<'a> {
         let spec = &self.members[self.successor(container)?].spec;
         let is_copied = spec.mode == (ServiceMode::Replicated { replicas: 1 })
             && spec.mounts().any(|mount| mount.source.replace(SLOT, "1") == name)
-            && spec.task.placement.allows(&*self.state.node(node).filter(|node| node.supports(Feature::Stacks))?)
+            && spec.task.placement.allows(&*self.state.node(node)?)
             && !self.copies.contains_key(&name)
             && self.containers().filter(|(_, other)| other.service == container.service).count() == 1;
         is_copied.then_some(name)

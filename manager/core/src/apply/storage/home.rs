@@ -29,7 +29,7 @@ impl Project<'_> {
                 .filter(|present| is_on_host_network(&present.spec))
                 .map(|present| fixed_node(&present.spec))
             {
-                // An earlier release of skep placed the service without fixing its node.
+                // The service was placed without a fixed node.
                 Some(None) => continue,
                 Some(Some(node)) if member.allowed.is_none() && self.suits(&users, node) => {
                     self.members[position].restrict(&[node].into());

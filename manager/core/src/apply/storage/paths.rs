@@ -2,15 +2,13 @@
 //! and stay there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use skep_cluster::apply::Beside;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::mount_source::is_system_path;
 use skep_proto::model::service_storage::is_spread;
 use skep_proto::model::stack::storage::{Storage, StorageKind};
 use skep_proto::model::survey::FoundPath;
-use skep_proto::model::{Node, NodeId, ServiceMode, ServiceSpec};
+use skep_proto::model::{NodeId, ServiceMode, ServiceSpec};
 use skep_proto::path::clean_absolute;
 
 use super::{Project, Shared, Tie, below, overlap};
@@ -172,10 +170,7 @@ impl Project<'_> {
             self.starts_empty(*one.users.first()?, root, beside);
         }
         if recorded.or(own).is_none() {
-            // A node of an earlier release never answers.
-            let is_silent =
-                |node: &&Arc<Node>| node.supports(Feature::Compose) && !self.facts.surveys.contains_key(&node.id);
-            let silent = self.nodes.iter().filter(is_silent).map(|node| &node.id);
+            let silent = self.nodes.iter().map(|node| &node.id).filter(|node| !self.facts.surveys.contains_key(*node));
             let silent = Vec::from_iter(silent.filter(|node| self.suits(&one.users, **node)));
             if filled.is_empty() && !silent.is_empty() {
                 self.starts_empty(*one.users.first()?, root, Beside::SilentNodes(self.node_names(silent)));

@@ -126,9 +126,8 @@ impl Project<'_> {
         }
     }
 
-    /// Keeps bind mounts that have no record, because an earlier release or `stack deploy` made them, as folders of
-    /// their node. The exception is a read-only bind mount whose folder is empty on the node while the client has files
-    /// for it.
+    /// Keeps bind mounts that have no record, such as those of `stack deploy`, as folders of their node. The exception
+    /// is a read-only bind mount whose folder is empty on the node while the client has files for it.
     fn add_earlier_folders(&mut self, uses: &BTreeMap<String, Use>, trees: &mut Trees) {
         let mut asked = Vec::new();
         for member in &self.members {
@@ -172,7 +171,7 @@ impl Project<'_> {
         }
     }
 
-    /// Release 0.4.0 has left no record of the volumes of removed services.
+    /// Finds volumes by their names, because services that were removed under 0.4.0 have left no record.
     fn add_left_volumes(&self, uses: &BTreeMap<String, Use>, trees: &mut Trees) {
         for path in uses.keys() {
             let ends = path.match_indices('/').map(|(at, _)| at).chain([path.len()]);

@@ -90,8 +90,6 @@ fn mounted(given: &str, checkout: &Checkout) -> anyhow::Result<String> {
 pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> anyhow::Result<Answer> {
     let (mut sources, mut listings) = (BTreeMap::<String, Source>::new(), BTreeMap::<String, Listing>::new());
     let mut budget = Budget::default();
-    // A manager of 0.4.0 would remove the files.
-    request.needs_version_16 |= !request.offers.keep_files.is_empty();
     for _ in 0..MAX_ROUNDS {
         let answer = cluster::submit(client, request).await?;
         if answer.needs.is_empty() {
@@ -114,7 +112,6 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
                     offer.id = listed.map(|(_, all)| all.id().to_string()).unwrap_or_default();
                     (offer.can_patch, offer.has_history) = (true, true);
                 }
-                (Need::Listing, Some((_, listing))) => offer.listing = Some(listing.clone()),
                 (Need::Tracked { base }, Some((source, listing))) => {
                     if request.wanted.checkout.as_ref().is_some_and(|checkout| checkout.is_commit) {
                         listing.0.values_mut().for_each(|entry| entry.tracking = Tracking::Tracked);
@@ -133,7 +130,7 @@ pub async fn submit(client: &Client, request: &mut Request, is_quiet: bool) -> a
                     offer.image = upload.send(client, &request.wanted.name, is_quiet).await?;
                 }
                 // An earlier call has listed it: the manager asks again.
-                (Need::Listing | Need::Tracked { .. } | Need::History { .. } | Need::Upload { .. }, None) => {
+                (Need::Tracked { .. } | Need::History { .. } | Need::Upload { .. }, None) => {
                     drop(request.offers.paths.remove(&path))
                 }
             }

@@ -41,7 +41,7 @@ impl InputFlags {
 
     /// `None` for the `.env` of `project` alone, which may be missing. Later files win.
     pub(super) fn variable_files(&self, here: &Path, project: &Path, environment: &Variables) -> Option<Vec<PathBuf>> {
-        if !self.env_file.is_empty() || self.isolated {
+        if !self.env_file.is_empty() {
             return Some(self.env_file.iter().map(|file| here.join(file)).collect());
         }
         if self.is_swarm {
