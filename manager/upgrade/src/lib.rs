@@ -1,6 +1,7 @@
 //! Migrates what earlier releases have stored in the state of a cluster. Nothing else knows those forms. Pure.
 
 mod pods;
+mod releases;
 
 use std::sync::Arc;
 
@@ -9,6 +10,8 @@ use skep_backend::state::ClusterState;
 use skep_proto::model::Timestamp;
 
 /// The next transactions of the migration, in their order. Empty once the state has only today's forms.
-pub fn next(state: &Arc<dyn ClusterState>, _now: Timestamp) -> Vec<Step> {
-    pods::next(state)
+pub fn next(state: &Arc<dyn ClusterState>, now: Timestamp) -> Vec<Step> {
+    let mut steps = releases::next(&**state, now);
+    steps.extend(pods::next(state));
+    steps
 }
