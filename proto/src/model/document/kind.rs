@@ -58,7 +58,7 @@ pub enum Kind {
     Webhook,
 }
 
-/// What is checked of a target here. Its type is in `skep-stack`, because it holds a spec in the wire's encoding.
+/// What is checked of a target, which 0.3.0 to 0.5.0 stored for each change of an apply. The migration removes it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct TargetOutline {
     phase: usize,
@@ -70,7 +70,7 @@ impl Stored for TargetOutline {
     const KIND: Kind = Kind::Target;
 }
 
-/// The same for what a release of 0.5.0 has replaced.
+/// The same for what a release of 0.5.0 has replaced. The migration moves it into that release.
 #[derive(Serialize, Deserialize)]
 pub(super) struct UndoOutline {
     name: String,

@@ -9,14 +9,11 @@ use crate::model::Timestamp;
 use crate::model::repository::Confidential;
 use crate::model::role::Role;
 
-/// Failures that the record of an apply keeps.
-const MAX_FAILURES: usize = 20;
-
 /// Its presence is the setting, such as that an API is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiSetting {}
 
-/// How managers before cluster version 17 store an apply, beside a target for each object.
+/// How 0.3.0 to 0.5.0 stored an apply, beside a target for each object. Only the migration reads it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ApplyRecord {
     pub stage: ApplyStage,
@@ -116,16 +113,6 @@ pub struct WorkloadProblem {
     /// The generation that stays held for a missing ConfigMap or Secret, because a release up to 0.5.0 has held it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<u64>,
-}
-
-impl ApplyRecord {
-    pub fn fail(&mut self, text: &str) {
-        match self.failures.len() {
-            ..MAX_FAILURES => self.failures.push(crate::text::clip(text).to_owned()),
-            MAX_FAILURES => self.failures.push("further failures are not listed".to_owned()),
-            _ => {}
-        }
-    }
 }
 
 impl Stored for ApiSetting {

@@ -10,11 +10,10 @@ use crate::model::secret::SecretData;
 /// The content of the documents of one kind: a JSON object.
 ///
 /// A field may be added if it has a default and an earlier release may ignore it. Any other change, such as a new
-/// variant of an enum, needs the next [`Self::VERSION`]. That may be written only from a new cluster version on, since
-/// 0.3.0 does not look at versions.
+/// variant of an enum, needs the next [`Self::VERSION`]. That may be written only from a new cluster version on.
 pub trait Stored: Serialize + DeserializeOwned {
     const KIND: Kind;
-    /// The key `format` of the object. Version 1 has none, as 0.3.0 wrote it.
+    /// The key `format` of the object. Version 1 has none.
     const VERSION: u32 = 1;
 
     fn content(&self) -> SecretData {

@@ -32,7 +32,7 @@ impl Stored for Part {
     const KIND: Kind = Kind::ReleasePart;
 }
 
-/// What Docker's API needs to show the specs as a config, which they were up to 0.5.0.
+/// What Docker's API needs to show the specs as a config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AsConfig {
     /// Of the first part. The others have the following ids.

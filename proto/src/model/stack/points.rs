@@ -40,7 +40,6 @@ pub struct Points {
     /// The one before it, for a client that still waits for that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Job>,
-    /// This and the following field are stored since cluster version 17.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interruption: Option<Interruption>,
     /// The new volumes of claims that have started empty although a target has earlier data, by their names.
@@ -114,7 +113,7 @@ pub enum Work {
         target: String,
         point: String,
     },
-    /// Gives a new preview the volumes of this stack. Stored since cluster version 17.
+    /// Gives a new preview the volumes of this stack.
     Copy {
         from: String,
     },
@@ -131,7 +130,7 @@ pub struct Restore {
     pub paths: BTreeSet<String>,
     /// The operator has made sure that lost nodes with the stack's data do not run.
     pub node_is_off: bool,
-    /// Set if `point` is the name of snapshots. Stored since cluster version 17.
+    /// Set if `point` is the name of snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshots: Option<Snapshots>,
 }

@@ -23,7 +23,7 @@ use crate::model::secret::SecretData;
 pub struct Release {
     /// The number of its revision. Applying the same files again restarts the release with the same number.
     pub number: u64,
-    /// It differs from `number` only in releases of 0.5.0 that are not converted yet. That version counted each apply.
+    /// It differs from `number` only if the release repeats a revision after a later one was removed.
     pub revision: u64,
     pub author: Option<String>,
     pub source: String,
@@ -44,10 +44,10 @@ pub struct Release {
     pub pending: usize,
     pub written: Option<Written>,
     pub state: State,
-    /// It was converted from a revision of 0.4.0 or earlier, which no leader has judged. Only its specs count.
+    /// It holds a revision that was stored before leaders gave verdicts. Only its specs count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unjudged: bool,
-    /// `None` after `stack rm`, and in the form of 0.5.0. This field and the next are stored, but no API returns them.
+    /// `None` after `stack rm`. This field and the next are stored, but no API returns them.
     #[serde(default, skip_serializing)]
     pub specs: Option<Specs>,
     /// What an undo puts back, with its registry credentials. It is dropped with the verdict.
@@ -178,11 +178,6 @@ impl Stored for Release {
 impl Release {
     pub fn path(stack: &str, number: u64) -> String {
         Kind::Release.path(stack, &format!("{number:012}"))
-    }
-
-    /// Whether its state says what became of its specs. A manager of 0.5.0 may have ended a release before it wrote any.
-    pub fn has_begun(&self) -> bool {
-        self.written.is_some() || self.state.is_open()
     }
 }
 

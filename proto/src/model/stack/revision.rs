@@ -21,7 +21,7 @@ pub struct Revision {
     pub at: String,
     /// Names of the files, or the revision that a rollback returned to.
     pub source: String,
-    /// Who applied it; earlier releases did not record that.
+    /// Who applied it, if that is known.
     pub author: Option<String>,
     /// The changes in words.
     pub summary: String,
@@ -33,9 +33,9 @@ pub struct Revision {
     pub is_amendment: bool,
     /// A rollback skips it. Without a verdict, a label of its config says so.
     pub failed: bool,
-    /// The state of its last release; not stored here. Revisions of 0.4.0 have none.
+    /// The state of its last release; not stored here. `None` if no leader has judged it.
     pub state: Option<State>,
-    /// An incomplete apply or an undo has changed the stack since. Not stored; only the last revision can have it.
+    /// It only describes what an incomplete apply may have left, so a rollback does not compare others with it.
     pub is_partly_replaced: bool,
     /// The desired stack, with secrets and configs by their names in the cluster.
     pub wanted: Wanted,
@@ -119,7 +119,7 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
     a.networks == b.networks
         && a.namespaces.iter().flatten().eq(b.namespaces.iter().flatten())
         && a.unsettled == b.unsettled
-        // Release 0.5.0 keeps no files. An upgrade alone must not add a revision.
+        // A stored revision may lack its files, which alone is no reason for a new one.
         && a.sources.as_ref().zip(b.sources.as_ref()).is_none_or(|(a, b)| a == b)
         && a.directives.has_inputs_of(&b.directives)
         && origins(a) == origins(b)
@@ -127,7 +127,7 @@ pub fn are_same(a: &Wanted, b: &Wanted) -> bool {
         && canonical_services(a) == canonical_services(b)
 }
 
-/// Earlier releases stored the numbers and booleans of objects as text.
+/// Stored revisions may have the numbers and booleans of objects as text.
 fn as_text(value: &Value) -> Value {
     match value {
         Value::Object(map) => Value::Object(map.iter().map(|(key, value)| (key.clone(), as_text(value))).collect()),

@@ -9,7 +9,7 @@ use super::variables::VariableUse;
 use crate::digest::Digest;
 use crate::model::stack::policy::Policy;
 
-/// Services have their names in the cluster. An earlier manager ignores all of this.
+/// Services have their names in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Directives {
@@ -27,7 +27,7 @@ pub struct Directives {
     /// `x-life-cycle: compose`: services that have kept Swarm's life cycle get the one in `life_cycles` now.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub converts_life_cycle: bool,
-    /// `None` where it is not known, as in the revisions of 0.4.0.
+    /// `None` where it is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub variables: Option<VariableUse>,
     /// The builds of a deployment from git, by service.

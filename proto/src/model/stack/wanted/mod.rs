@@ -51,7 +51,7 @@ pub struct Wanted {
     /// `None` where mounts have Swarm's meaning, and in revisions.
     pub checkout: Option<Checkout>,
     pub directives: Directives,
-    /// `None` for manifests of Kubernetes, for very large files, and from earlier clients.
+    /// `None` for manifests of Kubernetes, for very large files, and in some stored revisions.
     pub sources: Option<Box<Sources>>,
 }
 
