@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::Value;
 use skep_backend::stacks::Draft;
 use skep_core::store::Change;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::kube::namespace::POD_NETWORK;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::service::{PortConfig, Protocol, PublishMode};
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Document, Service, ServiceSpec, TaskState};
 
 use crate::Collector;

@@ -32,7 +32,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new() -> Self {
-        Self::of(World::new().nodes(1).upgraded().with_manager())
+        Self::of(World::new().nodes(1).with_manager())
     }
 
     pub fn of(mut world: World) -> Self {

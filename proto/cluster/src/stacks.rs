@@ -73,14 +73,11 @@ pub struct Action {
     pub step: Step,
     /// The documents that a refusal of the step is reported for.
     pub concerns: Vec<DocumentId>,
-    /// Documents that are removed together with the step, or not at all. The step is refused if one of them is gone,
-    /// so it takes effect once, whichever leader proposes it.
-    pub consumes: Vec<DocumentId>,
 }
 
 impl From<Step> for Action {
     fn from(step: Step) -> Self {
-        Self { step, concerns: Vec::new(), consumes: Vec::new() }
+        Self { step, concerns: Vec::new() }
     }
 }
 

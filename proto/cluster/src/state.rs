@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::model::document::{Kind, Unreadable};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::image_transfer::LocalImages;
 use skep_proto::model::stack::Stack;
 use skep_proto::model::stack::points::Points;
@@ -137,10 +136,6 @@ pub trait ClusterState: Send + Sync + 'static {
     fn local_images(&self) -> Result<LocalImages, Unreadable> {
         self.document(&Kind::Images.path("", LocalImages::NAME))
             .map_or_else(|| Ok(LocalImages::default()), |stored| stored.read())
-    }
-    /// Whether whichever manager leads has the feature.
-    fn managers_support(&self, feature: Feature) -> bool {
-        self.nodes().iter().all(|node| node.manager.is_none() || node.supports(feature))
     }
 
     fn document_with(&self, id: DocumentId) -> Option<Arc<Document>>;

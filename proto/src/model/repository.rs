@@ -93,8 +93,6 @@ pub struct Removal {
     pub id: String,
     /// The id of the last backup that the managers know of, or empty. It counts even if the target does not list it.
     pub latest: String,
-    /// Whether a backup that is being made would have a lock. Only then may data be deleted without a day's grace.
-    pub all_nodes_lock: bool,
 }
 
 /// Why the latest backup is not restored unless the user names it with `option`.

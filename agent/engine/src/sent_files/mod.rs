@@ -92,7 +92,6 @@ pub fn answer(volume: &Path, question: &VolumeQuestion) -> io::Result<VolumeAnsw
             return Ok(VolumeAnswer { replaced: known.listings.into_iter().rev().skip(1).collect(), ..answer });
         }
         Ask::SetData(is_data) => return set_data(volume, &scope.location, *is_data).map(|()| answer),
-        Ask::Compare(listing) => (None, listing, false),
         Ask::CompareChanges { base, changes, keeps_untracked } => {
             (base.as_ref().map(|id| (id, &changes.removed)), &changes.entries, *keeps_untracked)
         }

@@ -90,6 +90,11 @@ impl Volume {
     }
 }
 
+fn compare(files: Files<'_>) -> Ask {
+    let changes = Changes { removed: Vec::new(), entries: listing(files) };
+    Ask::CompareChanges { base: None, changes, keeps_untracked: false }
+}
+
 #[test]
 fn the_clients_changes_arrive_beside_what_containers_wrote() {
     let volume = Volume::with(&[("a", "1"), ("old/b", "1"), ("kept/c", "1"), ("kind", "1"), ("link", "->/nowhere")]);
@@ -110,7 +115,7 @@ fn a_folder_with_changed_files_gets_nothing_until_the_user_decides_and_then_once
     let second = [("a", "2"), ("b", "2"), ("c", "1")];
     let one = |path: &str| Sample { count: 1, paths: vec![path.into()] };
     let expected = VolumeAnswer { changes: 1, conflicts: one("a"), modified: one("c"), ..VolumeAnswer::default() };
-    assert_eq!(volume.ask(Ask::Compare(listing(&second))), expected);
+    assert_eq!(volume.ask(compare(&second)), expected);
     assert!(!volume.send(&second) && volume.ask(Ask::Status).is_withheld);
     volume.has(&[("a", "x"), ("b", "1"), ("c", "x")]);
 
@@ -237,7 +242,7 @@ fn untracked_files_are_removed_only_with_consent_and_a_rollback_does_not_repeat_
     volume.send_as(&clone, consent);
     volume.has(&[("a", "1"), ("photo", "p")]);
     let expected = VolumeAnswer { is_withheld: true, changes: 1, lost, ..VolumeAnswer::default() };
-    assert_eq!(volume.ask(Ask::Compare(listing(&clone))), expected);
+    assert_eq!(volume.ask(compare(&clone)), expected);
 }
 
 #[test]
@@ -267,7 +272,7 @@ fn withheld_files_leave_a_folder_outdated_unless_it_is_data_or_has_had_none() {
 #[test]
 fn a_folder_with_files_of_containers_blocks_a_file_of_its_name() {
     let volume = Volume::with(&[("a/b/c", "1")]);
-    let blocked = || volume.ask(Ask::Compare(listing(&[("a", "2")]))).blocked.paths;
+    let blocked = || volume.ask(compare(&[("a", "2")])).blocked.paths;
     assert_eq!(blocked(), [""; 0]);
     volume.write("a/b/d", "theirs");
     assert_eq!(blocked(), ["a"]);
@@ -278,6 +283,6 @@ fn a_damaged_record_is_reported() {
     for name in ["state", "files"] {
         let volume = Volume::with(&[("a", "1")]);
         fs::write(volume.0.path().join("sent").join(name), "?").unwrap();
-        assert_eq!(volume.ask(Ask::Compare(listing(&[("a", "2")]))).damaged.paths, [name]);
+        assert_eq!(volume.ask(compare(&[("a", "2")])).damaged.paths, [name]);
     }
 }

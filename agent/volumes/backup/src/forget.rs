@@ -16,7 +16,7 @@ use crate::store::{Kind, Name};
 /// `saved` is the backup that this job has made and read back. Without one, the latest of the lineage is read first.
 pub fn forget(session: &Session, retention: &Retention, lineage: &str, saved: Option<&Backup>) -> Result<(), Error> {
     // It prunes also if none has expired: an earlier run may have marked packs, and a failed backup leaves some.
-    remove_and_prune(session, Haste::None, true, |lock| {
+    remove_and_prune(session, Haste::None, |lock| {
         let backups = Snapshots::load(session)?.catalog().backups;
         if let (None, Some(latest)) = (saved, backups.iter().rfind(|backup| backup.lineage == lineage)) {
             read_back(session, &latest.id)?;
@@ -30,13 +30,12 @@ pub fn forget(session: &Session, retention: &Retention, lineage: &str, saved: Op
     })
 }
 
-pub fn remove(session: &Session, Removal { id, latest, all_nodes_lock }: &Removal) -> Result<(), Error> {
+pub fn remove(session: &Session, Removal { id, latest }: &Removal) -> Result<(), Error> {
     let missing = || Error::NoBackup { repository: session.shown(), backup: printable(id) };
     let name = Name { kind: Kind::Snapshot, id: Id::parse(id).ok_or_else(missing)? };
     session.store.get(name, None)?.ok_or_else(missing)?;
     session.seen().expect_snapshots(Id::parse(latest).into_iter().chain([name.id]));
-    let haste = if *all_nodes_lock { Haste::IfEmpty } else { Haste::None };
-    let removed = remove_and_prune(session, haste, *all_nodes_lock, |lock| {
+    let removed = remove_and_prune(session, Haste::IfEmpty, |lock| {
         // While it still names its parent.
         Snapshots::load(session)?;
         lock.remove(name)
@@ -50,11 +49,9 @@ pub fn check_may_delete(session: &Session) -> Result<(), Error> {
     session.store.remove(Name { kind: Kind::Index, id: Id::default() })
 }
 
-/// `may_make_room` says that no backup without a lock is being made.
 fn remove_and_prune(
     session: &Session,
     haste: Haste,
-    may_make_room: bool,
     remove: impl FnOnce(&Lock) -> Result<(), Error>,
 ) -> Result<(), Error> {
     check_may_delete(session)?;
@@ -69,7 +66,7 @@ fn remove_and_prune(
     // As few packs as possible go without their grace. Each round tries to lock again, which needs room too.
     let mut packs = 1;
     while let Pruned::NoRoom { error, spare } = pruned {
-        if spare == 0 || !may_make_room || packs > u32::MAX as usize {
+        if spare == 0 || packs > u32::MAX as usize {
             return Err(error);
         }
         pruned = lock::hold(session, Purpose::Delete, |lock| prune(session, lock, Haste::MakeRoom(packs)))?;

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn members_on_one_node_are_a_finding_when_there_is_another() {
-        let mut world = World::new().nodes(1).with_manager().upgraded();
+        let mut world = World::new().nodes(1).with_manager();
         world.add_members("shop/db", 2, |_| {});
         assert_eq!(found(&mut world), []);
         world.add_zoned_node("n2", "");
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_member_that_waits_for_its_node_is_a_finding_until_the_advice_is_followed() {
-        let mut world = World::new().nodes(2).with_manager().upgraded();
+        let mut world = World::new().nodes(2).with_manager();
         let id = world.add_members("shop/db", 1, |_| {});
         assert_eq!(found(&mut world), []);
         let node = world.running(id)[0].node.unwrap();

@@ -58,7 +58,7 @@ impl Run {
             // A target that was removed from the cluster keeps what it has.
             if let Ok(access) = work.access(&one.target, REPOSITORY) {
                 if let Some(id) = one.point.clone() {
-                    self.remove_backup(&access, Removal { id, latest: last.clone(), all_nodes_lock: true }).await?;
+                    self.remove_backup(&access, Removal { id, latest: last.clone() }).await?;
                 }
                 // A point may have been written although its job did not learn that.
                 let points = work.repositories().list(&access, &last).await.map_err(failed)?.backups;
@@ -66,11 +66,7 @@ impl Run {
                     points.iter().filter_map(Summary::of).flat_map(|summary| summary.parts.into_values()),
                 );
                 for (repository, id) in one.parts.clone().into_iter().filter(|(_, id)| !needed.contains(id)) {
-                    let removal = Removal {
-                        id,
-                        latest: latest.get(&repository).cloned().unwrap_or_default(),
-                        all_nodes_lock: true,
-                    };
+                    let removal = Removal { id, latest: latest.get(&repository).cloned().unwrap_or_default() };
                     self.remove_backup(&work.access(&one.target, &repository)?, removal).await?;
                 }
             }

@@ -9,13 +9,13 @@ use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_proto::model::document::Kind;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::mount_source::MountSource;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::storage::Origin;
 use skep_proto::model::stack::wanted::checkout::{ImportSource, PathKind};
 use skep_proto::model::survey::{FoundContainer, FoundPath, FoundVolume};
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Node, NodeId, ServiceSpec, TaskId, TaskState};
 
 use crate::Request;

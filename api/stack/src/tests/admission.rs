@@ -5,11 +5,11 @@ use skep_core::world::World;
 use skep_manifest::reader::Isolated;
 use skep_manifest::{Input, Options};
 use skep_proto::labels::{ALLOW_LABEL, DOCKER_SOCKET_LABEL};
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::ManagerMembership;
 use skep_proto::model::secret::SecretData;
 use skep_proto::model::stack::plan::{How, Prune};
 use skep_proto::model::stack::wanted::checkout::Checkout;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{Node, NodeRole};
 
 use crate::decide::{Decision, decide};

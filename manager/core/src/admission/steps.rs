@@ -13,13 +13,9 @@ use super::{documents, ingress, lookup, networks, secrets, services};
 use crate::orchestrator::clearance::Cause;
 use crate::store::{Change, Group, Kind, State};
 
-/// Returns the changes of an action. They remove the documents that the action consumes, so that it takes effect only
-/// once.
+/// Returns the changes of an action.
 pub fn admit(action: Action, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {
-    let mut group = changes(action.step, state, rng)?;
-    let removals = action.consumes.iter().map(|id| Change::Delete { kind: Kind::Document, id: id.0, if_version: 0 });
-    group.changes.extend(removals);
-    Ok(group)
+    changes(action.step, state, rng)
 }
 
 fn changes(step: Step, state: &State, rng: &mut dyn Rng) -> Result<Group, ControlError> {

@@ -113,10 +113,8 @@ pub struct VolumeQuestion {
 pub enum Ask {
     /// Only what is recorded: no file is read.
     Status,
-    /// What would happen to these files.
-    Compare(Listing),
-    /// The same for the listing with the id `base` after these changes, or without a base for their entries alone.
-    /// Since cluster version 16.
+    /// What would happen to the files of the listing with the id `base` after these changes, or without a base to their
+    /// entries alone.
     CompareChanges { base: Option<String>, changes: Changes, keeps_untracked: bool },
     /// Records whether the location is data, which gets no files.
     SetData(bool),

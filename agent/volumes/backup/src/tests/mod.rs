@@ -156,7 +156,7 @@ fn listed(backups: Vec<Backup>) -> Outcome {
 }
 
 fn removal(backup: &Backup) -> Removal {
-    Removal { id: backup.id.clone(), latest: String::new(), all_nodes_lock: true }
+    Removal { id: backup.id.clone(), latest: String::new() }
 }
 
 fn prune_after(days: i32, session: &mut Session) -> Result<(), Error> {

@@ -19,8 +19,6 @@ const KEPT: usize = 2;
 struct Trial {
     bucket: Bucket,
     rng: StdRng,
-    /// Otherwise most jobs neither write nor read locks.
-    all_nodes_lock: bool,
     sequence: u64,
     /// Reported as saved, and neither removed nor expired.
     promised: Vec<(Backup, Content)>,
@@ -44,14 +42,7 @@ fn a_backup_that_was_reported_as_saved_can_be_restored() {
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         println!("SKEP_SEEDS={seed}..{} cargo test -p skep-backup --lib seeded", seed + 1);
         let (bucket, rng) = (Bucket::new(), StdRng::seed_from_u64(seed));
-        let mut trial = Trial {
-            bucket,
-            rng,
-            all_nodes_lock: seed % 2 == 0,
-            sequence: 0,
-            promised: Vec::new(),
-            scheduled: Vec::new(),
-        };
+        let mut trial = Trial { bucket, rng, sequence: 0, promised: Vec::new(), scheduled: Vec::new() };
         (0..ROUNDS).for_each(|_| trial.round());
         trial.finish();
     }
@@ -120,10 +111,7 @@ impl Trial {
             0 => return (Job::Forget { keep, lineage: "own".into() }, Content::new()),
             1..5 if !self.promised.is_empty() => {
                 let (backup, _) = self.promised.remove(self.rng.random_range(0..self.promised.len()));
-                return (
-                    Job::Remove(Removal { all_nodes_lock: self.all_nodes_lock, ..removal(&backup) }),
-                    Content::new(),
-                );
+                return (Job::Remove(removal(&backup)), Content::new());
             }
             _ => self.sequence += 1,
         }

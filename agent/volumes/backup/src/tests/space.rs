@@ -22,12 +22,10 @@ fn a_bucket_over_its_quota_loses_old_unused_packs_until_it_takes_a_file() {
 }
 
 #[test]
-fn the_data_goes_with_the_only_backup_if_all_nodes_lock() {
-    for (all_nodes_lock, left) in [(true, [0, 0]), (false, [2, 1])] {
-        let bucket = Bucket::new();
-        bucket.run(Job::Remove(Removal { all_nodes_lock, ..removal(&saved(bucket.save(1, 1, "all"))) })).unwrap();
-        assert_eq!([Kind::Pack, Kind::Index].map(|kind| bucket.names(kind).len()), left);
-    }
+fn the_data_goes_with_the_only_backup() {
+    let bucket = Bucket::new();
+    bucket.run(Job::Remove(removal(&saved(bucket.save(1, 1, "all"))))).unwrap();
+    assert_eq!([Kind::Pack, Kind::Index].map(|kind| bucket.names(kind).len()), [0, 0]);
 }
 
 #[test]
@@ -36,7 +34,7 @@ fn the_data_goes_with_the_only_backup_of_a_bucket_that_is_too_full_for_a_lock() 
     let backup = saved(bucket.save(1, 1, "all"));
     let size = bucket.size();
     bucket.state().quota = Some(size);
-    bucket.run(Job::Remove(Removal { all_nodes_lock: true, ..removal(&backup) })).unwrap();
+    bucket.run(Job::Remove(removal(&backup))).unwrap();
     assert_eq!(bucket.names(Kind::Pack).len(), 0);
 }
 

@@ -27,7 +27,7 @@ pub struct Cluster(Arc<Mutex<World>>);
 
 impl Cluster {
     pub fn new() -> Self {
-        let mut world = World::new().nodes(1).upgraded().with_manager();
+        let mut world = World::new().nodes(1).with_manager();
         world.stack_planners = vec![Arc::new(Releases)];
         Self(Arc::new(Mutex::new(world)))
     }

@@ -26,9 +26,9 @@ use skep_manager::store::{Change, Codec, Group, Outcome, Proposals, Propose, Sta
 use skep_manager::{Config, Manager, ManagerDeps, NewCluster, StackParts, Ways, ca};
 use skep_operations::Backend;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::{ManagerMembership, WireGuard};
 use skep_proto::model::task::Platform;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{
     Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerId, Meta, Node, NodeDescription, NodeId,
     NodeRole, NodeSpec, NodeState,
