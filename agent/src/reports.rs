@@ -4,9 +4,9 @@
 //! confirm it: each assignment of a task carries the state that they know.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::session::StatusReport;
 use skep_proto::model::{TaskId, TaskState, TaskStatus};
 use skep_proto::text::clip;
@@ -234,7 +234,7 @@ impl Reports {
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
         // Nothing panics while it is locked, and each change leaves the maps consistent.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -8,8 +8,9 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_io::file::{self, Kind};
 use skep_proto::model::NodeRole;
 
@@ -90,7 +91,7 @@ impl Disk {
     }
 
     fn sealing(&self) -> MutexGuard<'_, Sealing> {
-        self.seal.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seal.lock()
     }
 
     /// Reads the credentials; `None` if this node has not joined a cluster.

@@ -4,8 +4,9 @@
 //! leader's clock was ahead. The cluster's time then runs on from the log's, and loses five seconds a minute until the
 //! time of day has caught up. So a stored timer is never longer by more than an eleventh.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skep_proto::model::{Clock, Timestamp};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +39,7 @@ impl Clocks {
     fn with_log(wall: Clock, log: Clock) -> Self {
         let (anchor, time_of_day) = (Mutex::new(Anchor { time: log(), seen: Instant::now() }), Arc::clone(&wall));
         let cluster = move || {
-            let mut anchor = anchor.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut anchor = anchor.lock();
             anchor.advance(log(), Instant::now()).max(time_of_day())
         };
         Self { cluster: Arc::new(cluster), wall }

@@ -1,9 +1,9 @@
 //! The leader's grants of leases. [`skep_proto::model::standby`] has the rules.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_core::volumes::protection::may_grant;
 use skep_proto::model::NodeId;
 use skep_proto::model::standby::LEASE_WAIT;
@@ -60,7 +60,7 @@ impl Grants {
     }
 
     fn times(&self) -> MutexGuard<'_, Times> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,10 +8,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
 use skep_backend::protection::Repositories;
@@ -448,7 +449,7 @@ impl Manager {
     /// Stops the manager. The cluster continues without it.
     pub async fn stop(&self) {
         self.stop.cancel();
-        let mut parts = std::mem::take(&mut *self.parts.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut parts = std::mem::take(&mut *self.parts.lock());
         let ended = async { while parts.join_next().await.is_some() {} };
         if tokio::time::timeout(GRACE, ended).await.is_err() {
             tracing::warn!("parts of the manager did not stop in time");
@@ -459,7 +460,7 @@ impl Manager {
 
     /// Ends the runtime without waiting: dropping it would wait for its tasks, which is not allowed in async code.
     fn end_runtime(&self) {
-        let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let runtime = self.runtime.lock().take();
         if let Some(runtime) = runtime {
             runtime.shutdown_background();
         }

@@ -180,7 +180,7 @@ async fn a_member_far_behind_is_updated_by_a_snapshot_and_the_log_stays_small() 
     back.raft.read_index(WITHIN).await.unwrap();
     assert_eq!(back.state().digest, nodes[0].state().digest);
     // It received a snapshot, because it did not apply the earlier entries one by one.
-    assert!(!back.trace.lock().unwrap().contains_key(&10), "member {id} replayed the log");
+    assert!(!back.trace.lock().contains_key(&10), "member {id} replayed the log");
 
     // It also restarts from that snapshot.
     back.kill().await;

@@ -48,8 +48,7 @@ impl Build<'_> {
             return Ok(State::new(Draft::scratch(self.platform(platform)?), self.builder.images().new_hold()));
         }
         let key = (name.to_owned(), platform.to_owned());
-        let cell =
-            self.images.lock().unwrap_or_else(std::sync::PoisonError::into_inner).entry(key).or_default().clone();
+        let cell = self.images.lock().entry(key).or_default().clone();
         let found = cell.get_or_try_init(|| async {
             let step = self.reporter.step(format!("[internal] load metadata for {}", complete(name)), Vec::new());
             let hold = self.builder.images().new_hold();

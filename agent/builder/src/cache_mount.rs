@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use skep_archive::{Extract, Limits, extract, open_folder, pack_tree, resolve};
 use skep_backend::build::BuildError;
@@ -48,7 +47,7 @@ impl Build<'_> {
         let mut path = folder.path.join("data");
         if is_fresh {
             let key = folder.path.display().to_string();
-            let cell = self.emptied.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default().clone();
+            let cell = self.emptied.lock().entry(key).or_default().clone();
             let own = cell.get_or_try_init(|| self.empty(path.clone(), is_shared)).await?;
             path = own.clone().unwrap_or(path);
         }

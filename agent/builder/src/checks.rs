@@ -1,7 +1,6 @@
 //! BuildKit's checks of a Dockerfile, with what they need to know of base images and the context.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use skep_backend::build::BuildError;
 use skep_dockerfile::{Base, BaseImage, Surroundings, Warning};
@@ -78,7 +77,7 @@ impl Build<'_> {
     /// The configuration of a base image, without its layers.
     async fn known_base(&self, name: &str, platform: &str, may_ask: bool) -> Option<Draft> {
         let key = (name.to_owned(), platform.to_owned());
-        let cell = self.images.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned();
+        let cell = self.images.lock().get(&key).cloned();
         if let Some(state) = cell.as_ref().and_then(|cell| cell.get()) {
             return Some(state.draft.clone());
         }

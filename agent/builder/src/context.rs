@@ -220,7 +220,7 @@ impl Build<'_> {
     pub async fn named(&self, name: &str, platform: &str) -> Result<Option<Files>, BuildError> {
         let Some((key, context)) = self.context_for(name, platform) else { return Ok(None) };
         let key = (key.clone(), platform.to_owned());
-        let cell = self.named.lock().unwrap_or_else(std::sync::PoisonError::into_inner).entry(key).or_default().clone();
+        let cell = self.named.lock().entry(key).or_default().clone();
         let found = cell.get_or_try_init(|| async {
             Ok::<_, BuildError>(match context {
                 Context::Empty => Files::Folder(ContextFolder::plain(self.folder("empty")?)),

@@ -3,9 +3,10 @@
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use skep_archive::ArchiveError;
 use skep_backend::build::{BuildError, BuildErrorKind};
 use skep_dockerfile::{Copy, Heredoc, Instruction, is_remote};
@@ -123,13 +124,13 @@ impl Build<'_> {
                 Failure::Archive(error) => error,
                 Failure::Build(error) => {
                     let text = error.text.clone();
-                    *reported.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                    *reported.lock() = Some(error);
                     ArchiveError::Io(io::Error::other(text))
                 }
             })
         });
         let made = self.add_layer(state, keys, text, writer).await;
-        let failure = failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let failure = failure.lock().take();
         made.map_err(|error| failure.unwrap_or(error))
     }
 

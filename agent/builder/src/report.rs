@@ -1,10 +1,10 @@
 //! Reports a build to its client: as steps in BuildKit's terms, and instruction by instruction for the classic builder.
 
-use std::sync::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skep_backend::build::{
     BuildClient, BuildError, BuildEvent, BuildEvents, InstructionProgress, Place, Progress, Step, StepId, Warning,
 };
@@ -115,7 +115,7 @@ impl Running<'_> {
     }
 
     fn end(&self, cached: bool, error: String) {
-        let step = self.step.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let step = self.step.lock().take();
         if let Some(step) = step {
             let completed = Some((self.reporter.clock)());
             self.reporter.send(BuildEvent::Step(Step { completed, cached, error, ..step }));

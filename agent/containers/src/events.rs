@@ -4,7 +4,6 @@
 //! are kept while it exists, because the event of its removal needs them.
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, SelectAll, unfold};
@@ -98,7 +97,7 @@ impl NodeEngine {
         let mut known: BTreeMap<ContainerId, Subject> = BTreeMap::new();
         let mut healths = Healths::new();
         let (recorder, mut requests) = mpsc::channel::<oneshot::Sender<()>>(WAITING);
-        *self.inner.recorder.lock().unwrap_or_else(PoisonError::into_inner) = Some(recorder);
+        *self.inner.recorder.lock() = Some(recorder);
         // Callers that wait, each with the number of events before its request that are still to be recorded.
         let mut waiting: Vec<(usize, oneshot::Sender<()>)> = Vec::new();
         loop {
@@ -138,7 +137,7 @@ impl NodeEngine {
 
     /// Waits until the events that have happened are recorded, so that their times are earlier than all that follows.
     pub(super) async fn events_recorded(&self) {
-        let recorder = self.inner.recorder.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let recorder = self.inner.recorder.lock().clone();
         let (request, done) = oneshot::channel();
         if let Some(recorder) = recorder
             && recorder.send(request).await.is_ok()

@@ -37,9 +37,10 @@ mod volumes;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::EngineError;
 use skep_backend::events::EventLog;
 use skep_builder::Builds;
@@ -163,11 +164,11 @@ impl NodeEngine {
 
     fn pending_starts(&self) -> MutexGuard<'_, BTreeSet<ContainerId>> {
         // Changed by single inserts and removals.
-        self.inner.pending_starts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.pending_starts.lock()
     }
 
     fn attached(&self) -> MutexGuard<'_, BTreeSet<ContainerId>> {
         // As above.
-        self.inner.attached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.attached.lock()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,13 +15,14 @@ use instant_acme::{
     Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy, RevocationReason, RevocationRequest,
 };
 use jiff::fmt::rfc2822::DateTimeParser;
+use parking_lot::Mutex;
 use skep_backend::authority::{Account, Authority, AuthorityError, Window};
 use skep_proto::model::Timestamp;
 use skep_proto::model::certificate::{CertificateRecord, PendingOrder};
 use skep_proto::model::gateway::{GatewaySettings, explain_missing_dns};
 use skep_proto::model::repository::Confidential;
 
-use crate::{dns, lock};
+use crate::dns;
 
 /// For one request, and for a validation or an issuance.
 const REQUEST: Duration = Duration::from_secs(30);
@@ -262,11 +263,11 @@ impl Http {
     /// Whether the same request may succeed later.
     fn is_temporary(&self, error: &Error) -> bool {
         let is_busy = |last: Answer| last.status.is_server_error() || last.status == StatusCode::TOO_MANY_REQUESTS;
-        lock(&self.last).is_none_or(is_busy) || matches!(kind(error), "rateLimited" | "serverInternal" | "badNonce")
+        self.last.lock().is_none_or(is_busy) || matches!(kind(error), "rateLimited" | "serverInternal" | "badNonce")
     }
 
     fn explain(&self, error: Error) -> AuthorityError {
-        let last = *lock(&self.last);
+        let last = *self.last.lock();
         let detail = match (&error, last) {
             (Error::Api(problem), _) => problem.detail.clone().unwrap_or_default(),
             // A proxy in front of the authority sends no problem document.
@@ -292,14 +293,14 @@ impl Http {
         self,
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> Result<BytesResponse, Box<dyn std::error::Error + Send + Sync>> {
-        *lock(&self.last) = None;
+        *self.last.lock() = None;
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let answer: http::Response<reqwest::Body> =
             self.client.execute(http::Request::from_parts(head, body).try_into()?).await?.into();
         let (parts, body) = answer.into_parts();
         let retry_after = retry_after(&parts.headers, jiff::Timestamp::now());
-        *lock(&self.last) = Some(Answer { status: parts.status, retry_after });
+        *self.last.lock() = Some(Answer { status: parts.status, retry_after });
         Ok(BytesResponse {
             parts,
             body: Box::new(http_body_util::Limited::new(body, MAX_ANSWER).collect().await?.to_bytes()),
@@ -341,7 +342,7 @@ mod tests {
         let judge = |status: u16, kind: &str, seconds: Option<u64>| {
             let http = Http::new(&GatewaySettings::default()).unwrap();
             let (status, retry_after) = (StatusCode::from_u16(status).unwrap(), seconds.map(Duration::from_secs));
-            *lock(&http.last) = Some(Answer { status, retry_after });
+            *http.last.lock() = Some(Answer { status, retry_after });
             let problem = serde_json::json!({"type": format!("urn:ietf:params:acme:error:{kind}")});
             let error = if kind.is_empty() {
                 Error::Str("no JSON")

@@ -16,8 +16,6 @@ mod table;
 mod tests;
 pub mod way_in;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -39,9 +37,4 @@ struct Gateway {
     admission: connection::admission::Admission,
     limiter: request::filters::rate::Limiter,
     log: log::AccessLog,
-}
-
-/// No lock is held across a call that may panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

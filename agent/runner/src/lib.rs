@@ -32,8 +32,9 @@ mod start;
 mod volume_lease;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_engine::containers::Containers;
 use skep_engine::images::{ImageRef, Images};
 use skep_engine::volumes::Volumes;
@@ -139,7 +140,7 @@ impl Runner {
 
     fn leases(&self) -> MutexGuard<'_, BTreeMap<ContainerId, Lease>> {
         // Changed by single inserts and removals.
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock};
 
 /// A lock for each key that has operations in progress.
@@ -28,7 +29,7 @@ impl<K: Eq + Hash> KeyLocks<K> {
 
     fn of(&self, key: K) -> Arc<RwLock<()>> {
         // Changed by single inserts and removals.
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         if let Some(lock) = locks.get(&key).and_then(Weak::upgrade) {
             return lock;
         }
@@ -53,6 +54,6 @@ mod tests {
         drop(shared);
         drop(locked.await);
         drop(locks.lock("logs").await);
-        assert_eq!(locks.0.lock().unwrap().len(), 1);
+        assert_eq!(locks.0.lock().len(), 1);
     }
 }

@@ -2,9 +2,9 @@
 //! inspected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::kube::details::PodDetails;
 use skep_proto::model::status::{PodContainerStatus, TaskPhase};
 use skep_proto::model::transfer::TaskImage;
@@ -150,7 +150,7 @@ impl FakeNode {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     async fn run<T>(&self, task: TaskId, op: Op, effect: impl FnOnce(&mut Inner) -> T) -> Result<T, ExecutorError> {

@@ -1,10 +1,11 @@
 //! Managers in memory for tests: one state behind several addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::TaskId;
 use skep_proto::model::session::{AssignedTask, AssignmentChange, SpecKey};
 use skep_proto::model::{NodeId, TaskState, TaskStatus};
@@ -84,7 +85,7 @@ impl FakeManagers {
     }
 
     pub fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap()
+        self.inner.lock()
     }
 
     pub fn observed(&self, task: u128) -> Option<TaskState> {

@@ -401,13 +401,13 @@ async fn a_node_without_managers_can_leave_too() {
 }
 
 /// Fails a few times, then stores the view.
-struct SlowNetwork(std::sync::Mutex<(u32, Vec<Arc<skep_proto::model::view::NetworkView>>)>);
+struct SlowNetwork(parking_lot::Mutex<(u32, Vec<Arc<skep_proto::model::view::NetworkView>>)>);
 
 #[async_trait::async_trait]
 impl Network for SlowNetwork {
     async fn apply(&self, view: Arc<skep_proto::model::view::NetworkView>) -> Result<(), NetworkError> {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let mut inner = self.0.lock().unwrap();
+        let mut inner = self.0.lock();
         if inner.0 > 0 {
             inner.0 -= 1;
             return Err(NetworkError("netlink: device or resource busy".into()));
@@ -421,7 +421,7 @@ impl Network for SlowNetwork {
 async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
     let world = World::new(Duration::ZERO);
     world.eventually("session", |w| w.status().manager.is_some()).await;
-    let network = Arc::new(SlowNetwork(std::sync::Mutex::new((3, Vec::new()))));
+    let network = Arc::new(SlowNetwork(parking_lot::Mutex::new((3, Vec::new()))));
     let cancel = CancellationToken::new();
     let desired = Arc::clone(world.agent.as_ref().unwrap().desired());
     let running = tokio::spawn(crate::network::run(
@@ -433,9 +433,9 @@ async fn the_network_gets_the_latest_view_after_bursts_failures_and_restarts() {
     for id in 1..=50 {
         world.add_peer(id).await;
     }
-    world.eventually("applied", |_| network.0.lock().unwrap().1.last() == Some(&desired.view())).await;
+    world.eventually("applied", |_| network.0.lock().1.last() == Some(&desired.view())).await;
     assert_eq!(desired.view().peers.len(), 50);
-    assert!(network.0.lock().unwrap().1.len() <= 3, "a burst costs few passes");
+    assert!(network.0.lock().1.len() <= 3, "a burst costs few passes");
     cancel.cancel();
     running.await.unwrap();
 }

@@ -1,10 +1,11 @@
 //! The shared assignments: the session changes them, the other parts of the agent follow.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ServiceId;
 use skep_proto::model::gateway::GatewayOrders;
 use skep_proto::model::session::{AssignedTask, AssignmentChange, Assignments, ManagerPeer, Position};
@@ -344,6 +345,6 @@ impl Desired {
 
     fn assigned(&self) -> MutexGuard<'_, AssignmentSet> {
         // Nothing panics while it is locked, and a message is applied as a whole or not at all.
-        self.assigned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.assigned.lock()
     }
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use skep_backend::BoxDuplex;
 use skep_backend::build::{
     BuildClient, BuildError, BuildErrorKind, BuildEvent, BuildEvents, BuildRequest, Builder, Built, ClientFiles,
@@ -105,10 +106,10 @@ impl Node {
     pub async fn solve(&self, request: BuildRequest) -> Outcome {
         let received = Arc::<Mutex<Vec<BuildEvent>>>::default();
         let taken = received.clone();
-        let events = BuildEvents::new(move |event| taken.lock().unwrap().push(event));
+        let events = BuildEvents::new(move |event| taken.lock().push(event));
         let built = self.builder.build(request, events).await;
         let (mut steps, mut output) = (BTreeMap::new(), Vec::new());
-        for event in std::mem::take(&mut *received.lock().unwrap()) {
+        for event in std::mem::take(&mut *received.lock()) {
             match event {
                 BuildEvent::Step(step) => drop(steps.insert(step.id, step)),
                 BuildEvent::Log { data, .. } => output.extend_from_slice(&data),

@@ -78,7 +78,7 @@ impl Node {
     }
 
     fn namespaces(&self) -> usize {
-        self.network.known.lock().unwrap().len()
+        self.network.known.lock().len()
     }
 }
 
@@ -159,7 +159,7 @@ async fn a_container_lives_from_create_to_remove() {
     assert_eq!((shown.state.status, shown.ports), (ContainerStatus::Running, vec![port(Some(CHOSEN))]));
     assert_eq!(shown.mounts.len(), 1);
 
-    let netns = node.network.known.lock().unwrap()[&Owner::Container(id.parse().unwrap())].netns.clone();
+    let netns = node.network.known.lock()[&Owner::Container(id.parse().unwrap())].netns.clone();
     let inode = |path: &Path| std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(path).unwrap());
     assert_eq!(inode(&netns), inode(Path::new(&format!("/proc/{}/ns/net", shown.state.pid))));
 
@@ -255,7 +255,7 @@ async fn after_the_daemons_start_restart_policies_apply_images_are_held_and_stal
     assert_eq!(node.engine.networks().await.unwrap(), networks);
     assert_eq!(node.status(&stopped).await, ContainerStatus::Running);
     assert_eq!(node.engine.container(&stays).await.unwrap().state.pid, pid);
-    let mut ids: Vec<String> = node.network.known.lock().unwrap().keys().map(Owner::to_string).collect();
+    let mut ids: Vec<String> = node.network.known.lock().keys().map(Owner::to_string).collect();
     let mut want = [stopped.clone(), stays.clone()];
     ids.sort();
     want.sort();

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_engine::containers::{Config, Containers};
 use skep_engine::images::{Digest, Download, ImageError, ImagePeers, Images, ImagesConfig, PeerImage};
 use skep_engine::runtime::cgroups::Cgroups;
@@ -70,7 +71,7 @@ impl NetworkLayer for Namespaces {
         if self.down.load(Ordering::Relaxed) {
             return Err(SandboxError::Unavailable("no manager has answered yet".into()));
         }
-        let mut known = self.known.lock().unwrap();
+        let mut known = self.known.lock();
         if let Some(sandbox) = known.get(&request.owner) {
             return Ok(sandbox.clone());
         }
@@ -106,33 +107,33 @@ impl NetworkLayer for Namespaces {
     }
 
     async fn delete_sandbox(&self, owner: Owner) -> Result<(), SandboxError> {
-        if let Some(sandbox) = self.known.lock().unwrap().remove(&owner) {
+        if let Some(sandbox) = self.known.lock().remove(&owner) {
             run(&format!("ip netns delete {}", sandbox.netns.file_name().unwrap().display()));
         }
         Ok(())
     }
 
     async fn sandbox(&self, owner: Owner) -> Option<Sandbox> {
-        self.known.lock().unwrap().get(&owner).cloned()
+        self.known.lock().get(&owner).cloned()
     }
 
     async fn sandboxes(&self) -> Vec<Sandbox> {
         self.listings.fetch_add(1, Ordering::Relaxed);
-        self.known.lock().unwrap().values().cloned().collect()
+        self.known.lock().values().cloned().collect()
     }
 
     async fn create_bridge(&self, request: BridgeRequest) -> Result<Bridge, SandboxError> {
         let bridge = Bridge { name: request.name.clone(), link: String::new(), subnets: request.subnets };
-        Ok(self.bridges.lock().unwrap().entry(request.name).or_insert(bridge).clone())
+        Ok(self.bridges.lock().entry(request.name).or_insert(bridge).clone())
     }
 
     async fn remove_bridge(&self, name: &str) -> Result<(), SandboxError> {
-        self.bridges.lock().unwrap().remove(name);
+        self.bridges.lock().remove(name);
         Ok(())
     }
 
     fn bridges(&self) -> Vec<Bridge> {
-        self.bridges.lock().unwrap().values().cloned().collect()
+        self.bridges.lock().values().cloned().collect()
     }
 
     async fn encryption(&self) -> Encryption {
@@ -143,7 +144,7 @@ impl NetworkLayer for Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        for sandbox in self.known.lock().unwrap().values() {
+        for sandbox in self.known.lock().values() {
             let _ = Command::new("ip").args(["netns", "delete"]).arg(sandbox.netns.file_name().unwrap()).output();
         }
     }

@@ -1,10 +1,11 @@
 //! Running builds by the ids that clients give them, and results that a client may use in its next build.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::stream::{self, Stream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use rand::distr::Alphanumeric;
 use skep_backend::build::Built;
@@ -130,10 +131,10 @@ impl Builds {
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<String, Arc<Build>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     fn results(&self) -> MutexGuard<'_, HashMap<String, Vec<Built>>> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+        self.results.lock()
     }
 }

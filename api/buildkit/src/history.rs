@@ -1,8 +1,9 @@
 //! Builds that are over, as `docker buildx history` lists them. In memory: they are gone when the daemon restarts.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tonic::Code;
 
 use crate::builds::Build;
@@ -62,7 +63,7 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Past>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

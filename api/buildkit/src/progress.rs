@@ -1,9 +1,9 @@
 //! A build's events as the messages that clients draw their display from.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest, Sha256};
 use skep_backend::build::{BuildEvent, Place, StepId, Warning};
 use skep_proto::model::Timestamp;
@@ -142,7 +142,7 @@ impl Progress {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use http::Uri;
 use hyper::client::conn::http2;
 use hyper::rt;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::build::{BuildError, BuildErrorKind};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -100,7 +101,7 @@ impl Sessions {
 
     fn open(&self) -> MutexGuard<'_, HashMap<String, Session>> {
         // A poisoned lock is harmless: each change is a single insertion or removal.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock()
     }
 }
 

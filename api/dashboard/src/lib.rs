@@ -17,7 +17,7 @@ mod streams;
 mod view;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
@@ -26,6 +26,7 @@ use http::HeaderMap;
 use http::header::HOST;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use skep_observe::notify::NotifyError;
 use skep_observe::observer::Observer;
 use skep_observe::overview::Audience;

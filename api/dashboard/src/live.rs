@@ -2,10 +2,11 @@
 //! for all who look at it, and the pieces that differ are sent to them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use maud::Html;
+use parking_lot::Mutex;
 use rand::RngExt;
 
 /// Pages that are kept for readers.
@@ -111,13 +112,13 @@ pub struct Pages(Mutex<HashMap<String, Arc<LatestPage>>>);
 impl Pages {
     pub fn get(&self, key: &str, revision: u64, make: impl FnOnce() -> String) -> Arc<Page> {
         // A page that was not finished is made again.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if all.len() > PAGES {
             all.retain(|_, place| Arc::strong_count(place) > 1);
         }
         let place = all.entry(key.to_owned()).or_default().clone();
         drop(all);
-        let mut page = place.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut page = place.lock();
         match &*page {
             Some(page) if page.revision >= revision => page.clone(),
             before => {

@@ -4,10 +4,10 @@
 //! manager accepts it, and none remembers sessions.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use hmac::{Hmac, KeyInit, Mac};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use sha2::Sha256;
 use skep_backend::stacks::Draft;
@@ -130,7 +130,7 @@ struct Link {
 impl Links {
     fn unused(&self) -> MutexGuard<'_, HashMap<String, Link>> {
         // Changed by single inserts and removals.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// The secret part of a new link.

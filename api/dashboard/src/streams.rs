@@ -1,7 +1,9 @@
 //! Limits the open streams of each session.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Each tab has up to two.
 const MAX_STREAMS: usize = 64;
@@ -18,7 +20,7 @@ pub struct Permit {
 impl Streams {
     fn open_of_sessions(&self) -> MutexGuard<'_, HashMap<String, usize>> {
         // Changed in one step each.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// `None` when the session has too many.

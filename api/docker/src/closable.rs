@@ -2,9 +2,10 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
@@ -46,7 +47,7 @@ impl<S: Unpin> Closable<S> {
         let (closed, weak) = ([(); 2].map(|()| Box::pin(token.clone().cancelled_owned())), Arc::downgrade(&stream));
         let drop_stream = Arc::new(move || {
             if let Some(stream) = weak.upgrade() {
-                *stream.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *stream.lock() = None;
             }
         });
         (Self { stream, closed, _ended: token.clone().drop_guard() }, Closer { token, drop_stream })
@@ -58,7 +59,7 @@ impl<S: Unpin> Closable<S> {
         cx: &mut Context<'_>,
         poll: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        match &mut *self.stream.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.stream.lock() {
             Some(stream) if self.closed[direction as usize].as_mut().poll(cx).is_pending() => {
                 poll(Pin::new(stream), cx)
             }

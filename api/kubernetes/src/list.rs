@@ -2,8 +2,9 @@
 //! response.
 
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skep_proto::model::{Document, Timestamp};
 
@@ -36,7 +37,7 @@ struct Listed {
 
 impl Parts {
     fn names(&self, world: &World, namespace: Option<&String>) -> Arc<PodNames> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let version = world.0.index();
         let known = last.as_ref().filter(|last| last.version == version && last.namespace.as_ref() == namespace);
         if let Some(known) = known {

@@ -270,9 +270,9 @@ async fn until_included(change: &Change, documents: &dyn Documents) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use async_trait::async_trait;
+    use parking_lot::Mutex;
     use skep_proto::model::{Document, DocumentId};
 
     use super::*;
@@ -287,7 +287,7 @@ mod tests {
     #[async_trait]
     impl Documents for Failover {
         fn state(&self) -> Arc<dyn ClusterState> {
-            self.cluster.lock().unwrap().0.state()
+            self.cluster.lock().0.state()
         }
 
         async fn current_state(&self) -> Result<Arc<dyn ClusterState>, ControlError> {
@@ -307,7 +307,7 @@ mod tests {
         }
 
         async fn transact(&self, steps: Vec<Step>) -> Result<(), ControlError> {
-            let (cluster, count) = &mut *self.cluster.lock().unwrap();
+            let (cluster, count) = &mut *self.cluster.lock();
             *count += 1;
             if *count != 2 || self.takes_effect {
                 cluster.execute(Step::Together(steps).into())?;
@@ -329,7 +329,7 @@ mod tests {
             let apply = Transactions::of(cluster.decide(&request).apply.unwrap(), &*cluster.state());
             let documents = Arc::new(Failover { cluster: Mutex::new((cluster, 0)), takes_effect });
             assert_eq!(apply.run(documents.clone(), Workers::INLINE).await.unwrap(), 1);
-            let (cluster, count) = &*documents.cluster.lock().unwrap();
+            let (cluster, count) = &*documents.cluster.lock();
             assert_eq!((cluster.failures().len(), cluster.services().len()), (0, 1));
             assert_eq!(*count, if takes_effect { 3 } else { 4 });
         }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 use rustls::ServerConfig;
 use skep_backend::Swarm;
@@ -65,7 +66,7 @@ impl ClusterCertificate {
         let control = self.swarm.control().map_err(io::Error::other)?;
         let cluster = control.state().cluster().ok_or_else(|| io::Error::other(ControlError::NotInSwarm))?;
         let (now, roots) = (now(), cluster.trusted_roots());
-        let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut issued = self.issued.lock();
         if let Some(issued) = issued.as_mut()
             && issued.roots == roots
             && now < issued.renew_at

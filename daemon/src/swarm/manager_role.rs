@@ -14,11 +14,12 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
+use parking_lot::{Mutex, MutexGuard};
 use skep_agent::session::SessionStatus;
 use skep_backend::ControlError;
 use skep_identity::{Connector, Disk, NodeSeal};
@@ -97,7 +98,7 @@ impl ManagerRole {
     }
 
     fn lock(&self) -> MutexGuard<'_, SavedMembership> {
-        self.saved.lock().unwrap_or_else(PoisonError::into_inner)
+        self.saved.lock()
     }
 
     /// Changes the saved membership, and writes it to disk.

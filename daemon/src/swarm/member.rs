@@ -58,11 +58,11 @@ pub struct Member {
     user_tls: Arc<ServerConfig>,
     advertise: SocketAddr,
     role: Arc<ManagerRole>,
-    agent: std::sync::Mutex<Option<Agent>>,
+    agent: parking_lot::Mutex<Option<Agent>>,
     session: watch::Receiver<SessionStatus>,
     describe: watch::Sender<NodeDescription>,
     stop: CancellationToken,
-    parts: std::sync::Mutex<JoinSet<()>>,
+    parts: parking_lot::Mutex<JoinSet<()>>,
 }
 
 impl Member {
@@ -152,11 +152,11 @@ impl Member {
             user_tls,
             advertise: saved.advertise,
             role,
-            agent: std::sync::Mutex::new(Some(agent)),
+            agent: parking_lot::Mutex::new(Some(agent)),
             session,
             describe,
             stop,
-            parts: std::sync::Mutex::new(parts),
+            parts: parking_lot::Mutex::new(parts),
         };
         if joins
             && identity.role == NodeRole::Manager
@@ -165,7 +165,7 @@ impl Member {
             member.leave(LEAVE_TIMEOUT).await;
             return Err(error);
         }
-        let parts = member.parts.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let parts = member.parts.get_mut();
         parts.spawn(erase(Arc::clone(&member.role).run(member.session.clone())));
         Ok(member)
     }
@@ -261,7 +261,7 @@ impl Member {
     pub async fn leave(&self, patience: Duration) {
         // A promotion while the tasks stop would make this node a voter, and the others could lose their quorum.
         self.role.cancel();
-        let agent = self.agent.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let agent = self.agent.lock().take();
         if let Some(agent) = agent {
             agent.leave(patience).await;
         }
@@ -282,7 +282,7 @@ impl Member {
     /// Reports to the managers that this node shuts down, and stops its tasks once other nodes had time to replace
     /// them.
     pub async fn hand_over(&self, longest_grace: Duration) {
-        let agent = self.agent.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let agent = self.agent.lock().take();
         let Some(agent) = agent else { return };
         agent.hand_over(if self.has_others() { HANDOVER_TIME } else { Duration::ZERO }).await;
         agent.suspend(longest_grace).await;
@@ -292,11 +292,11 @@ impl Member {
     pub async fn stop(&self) {
         self.stop.cancel();
         self.role.cancel();
-        let agent = self.agent.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let agent = self.agent.lock().take();
         if let Some(agent) = agent {
             agent.stopped().await;
         }
-        let mut parts = std::mem::take(&mut *self.parts.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+        let mut parts = std::mem::take(&mut *self.parts.lock());
         while parts.join_next().await.is_some() {}
         self.role.stop().await;
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_proto::model::Clock;
 use skep_proto::model::{NodeId, NodeRole, Timestamp};
 
@@ -50,20 +50,20 @@ pub(crate) struct MemoryStore {
 #[async_trait]
 impl CaStore for MemoryStore {
     async fn cluster(&self) -> Result<ClusterCa, CaStoreError> {
-        Ok(self.cluster.lock().unwrap().clone())
+        Ok(self.cluster.lock().clone())
     }
 
     async fn admit(&self, node: NewNode) -> Result<NodeRole, CaStoreError> {
-        Ok(self.nodes.lock().unwrap().entry(node.id).or_insert(node).role)
+        Ok(self.nodes.lock().entry(node.id).or_insert(node).role)
     }
 
     async fn role(&self, node: NodeId) -> Result<NodeRole, CaStoreError> {
-        let nodes = self.nodes.lock().unwrap();
+        let nodes = self.nodes.lock();
         nodes.get(&node).map(|n| n.role).ok_or(CaStoreError::NotAMember { node })
     }
 
     /// Every node has got a certificate at [`START`].
     async fn is_latest(&self, _: NodeId, not_after: Timestamp) -> Result<bool, CaStoreError> {
-        Ok(not_after >= START.after(self.cluster.lock().unwrap().cert_expiry))
+        Ok(not_after >= START.after(self.cluster.lock().cert_expiry))
     }
 }

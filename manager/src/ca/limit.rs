@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Sources that are remembered at most. When all buckets are in use, further sources must wait.
@@ -29,7 +29,7 @@ impl RateLimit {
     /// # Errors
     /// The time until the next call is allowed.
     pub fn take(&self, source: IpAddr, now: Instant) -> Result<(), Duration> {
-        let mut full_at = self.full_at.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut full_at = self.full_at.lock();
         if full_at.len() >= MAX_SOURCES && !full_at.contains_key(&source) {
             full_at.retain(|_, at| *at > now);
             if full_at.len() >= MAX_SOURCES {

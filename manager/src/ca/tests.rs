@@ -56,7 +56,7 @@ impl World {
                 cert_expiry: LIFE,
             }
             .into(),
-            nodes: std::sync::Mutex::new([(first.id, first)].into()),
+            nodes: parking_lot::Mutex::new([(first.id, first)].into()),
         });
         let manager = LiveIdentity::new(made.credentials, Revoked::default(), clock.reader());
         let world = Self {
@@ -79,7 +79,7 @@ impl World {
     }
 
     fn token(&self, role: NodeRole) -> skep_identity::JoinToken {
-        let cluster = self.store.cluster.lock().unwrap();
+        let cluster = self.store.cluster.lock();
         match role {
             NodeRole::Worker => cluster.tokens.worker.parse().unwrap(),
             NodeRole::Manager => cluster.tokens.manager.parse().unwrap(),
@@ -105,7 +105,7 @@ impl World {
     }
 
     fn issue(&self, key: &NodeKey, role: NodeRole, now: Timestamp) -> String {
-        let cluster = self.store.cluster.lock().unwrap();
+        let cluster = self.store.cluster.lock();
         let request = root::Request::read(&key.request().unwrap()).unwrap();
         let node = request.node();
         Signer::new(cluster.id, &cluster.root).unwrap().issue(request, node, role, now, LIFE, [1; 16]).unwrap()
@@ -130,7 +130,7 @@ async fn the_token_determines_the_role_and_the_key_the_id() {
     for role in [NodeRole::Worker, NodeRole::Manager] {
         let request = w.request(role);
         let credentials = w.join(&request).await.unwrap();
-        let cluster = w.store.cluster.lock().unwrap().id;
+        let cluster = w.store.cluster.lock().id;
         assert_eq!(credentials.identity, Identity { node: request.key.node(), cluster, role });
         assert_eq!(credentials.validity.not_before, Timestamp(START.0 - BACK_DATE.as_millis() as u64));
         assert_eq!(credentials.validity.not_after, START.after(LIFE));
@@ -144,7 +144,7 @@ async fn a_repeated_join_returns_the_same_node() {
     let request = w.request(NodeRole::Worker);
     let (first, second) = (w.join(&request).await.unwrap(), w.join(&request).await.unwrap());
     assert_eq!(first.identity, second.identity);
-    assert_eq!(w.store.nodes.lock().unwrap().len(), 2);
+    assert_eq!(w.store.nodes.lock().len(), 2);
 }
 
 #[tokio::test]
@@ -155,7 +155,7 @@ async fn a_manager_of_another_cluster_never_receives_the_token() {
     let error = join(other.address, &request, net.dialer("10.0.0.2"), ours.clock.reader()).await.unwrap_err();
     assert!(matches!(error, JoinError::WrongCluster { expected, .. } if expected == request.token.root));
     assert!(error.to_string().starts_with("remote CA does not match fingerprint"), "{error}");
-    assert_eq!(other.store.nodes.lock().unwrap().len(), 1);
+    assert_eq!(other.store.nodes.lock().len(), 1);
 }
 
 /// Returns genuine roots, which are public, from a server outside of the cluster.
@@ -195,13 +195,13 @@ async fn after_a_rotation_only_the_new_token_is_valid() {
     let mut w = world();
     let old = w.request(NodeRole::Worker);
     {
-        let cluster = &mut *w.store.cluster.lock().unwrap();
+        let cluster = &mut *w.store.cluster.lock();
         rotate_token(&mut cluster.tokens, NodeRole::Worker, &cluster.root, &mut w.rng).unwrap();
     }
     let error = w.join(&old).await.unwrap_err();
     assert!(matches!(&error, JoinError::Refused { message } if message.contains("rotated")), "{error}");
     assert!(!error.is_temporary());
-    assert_eq!(w.store.nodes.lock().unwrap().len(), 1);
+    assert_eq!(w.store.nodes.lock().len(), 1);
     w.join(&w.request(NodeRole::Worker)).await.unwrap();
     w.join(&w.request(NodeRole::Manager)).await.unwrap();
 }
@@ -257,7 +257,7 @@ async fn invalid_requests_are_refused() {
     let ed25519 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let csr = rcgen::CertificateParams::default().serialize_request(&ed25519).unwrap().der().to_vec();
     assert_eq!(code(issue_raw(&w, |r| r.csr = csr.into()).await), Code::InvalidArgument);
-    assert_eq!(w.store.nodes.lock().unwrap().len(), 1);
+    assert_eq!(w.store.nodes.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -269,7 +269,7 @@ async fn names_in_a_certificate_request_are_ignored() {
     params.distinguished_name.push(rcgen::DnType::OrganizationalUnitName, "swarm-manager");
     let csr = params.serialize_request(&key).unwrap().der().to_vec();
     let request = root::Request::read(&csr).unwrap();
-    let cluster = w.store.cluster.lock().unwrap();
+    let cluster = w.store.cluster.lock();
     let node = request.node();
     let signer = Signer::new(cluster.id, &cluster.root).unwrap();
     let certificate = signer.issue(request, node, NodeRole::Worker, START, LIFE, [1; 16]).unwrap();
@@ -299,7 +299,7 @@ async fn issue_raw(w: &World, change: impl FnOnce(&mut IssueCertificateRequest))
 fn lone_credentials(w: &World) -> Credentials {
     let key = NodeKey::generate().unwrap();
     let certificate = w.issue(&key, NodeRole::Worker, START);
-    let roots = w.store.cluster.lock().unwrap().root.certificates.clone();
+    let roots = w.store.cluster.lock().root.certificates.clone();
     Credentials::new(key, &certificate, &roots).unwrap()
 }
 
@@ -308,7 +308,7 @@ async fn a_renewal_keeps_the_node_and_takes_the_role_from_the_store() {
     let w = world();
     let connector = w.joined(NodeRole::Worker).await;
     let before = connector.live().identity();
-    w.store.nodes.lock().unwrap().get_mut(&before.node).unwrap().role = NodeRole::Manager;
+    w.store.nodes.lock().get_mut(&before.node).unwrap().role = NodeRole::Manager;
     w.clock.advance(DAY);
     let dir = tempfile::tempdir().unwrap();
     let (_managers, receiver) = watch::channel(vec!["10.0.0.77:2377".parse().unwrap(), w.address]);
@@ -349,12 +349,12 @@ async fn only_the_latest_certificate_of_a_member_is_renewed_after_it_has_expired
     let earlier = w.connector(Credentials::new(key(), &earlier, &roots).unwrap());
     let latest = w.connector(w.join(&request).await.unwrap());
     let removed = w.joined(NodeRole::Worker).await;
-    w.store.nodes.lock().unwrap().remove(&removed.live().identity().node);
+    w.store.nodes.lock().remove(&removed.live().identity().node);
     w.clock.advance(LIFE + DAY);
     // The manager has issued itself a new one.
     let (own, key) = (w.manager.identity(), NodeKey::generate().unwrap());
     let csr = root::Request::read(&key.request().unwrap()).unwrap();
-    let signer = Signer::new(own.cluster, &w.store.cluster.lock().unwrap().root).unwrap();
+    let signer = Signer::new(own.cluster, &w.store.cluster.lock().root).unwrap();
     let issued = signer.issue(csr, own.node, own.role, START.after(LIFE + DAY), LIFE, [2; 16]).unwrap();
     w.manager.replace(Credentials::new(key, &issued, &roots).unwrap()).unwrap();
 
@@ -433,7 +433,7 @@ async fn an_expired_certificate_is_refused_on_both_sides() {
     assert!(connector.connect(w.address, manager).await.is_err());
     // The manager has a new certificate, and refuses the worker's.
     let key = NodeKey::generate().unwrap();
-    let cluster = w.store.cluster.lock().unwrap().clone();
+    let cluster = w.store.cluster.lock().clone();
     let csr = root::Request::read(&key.request().unwrap()).unwrap();
     let certificate = Signer::new(cluster.id, &cluster.root)
         .unwrap()
@@ -452,14 +452,14 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
     let connector = ours.joined(NodeRole::Manager).await;
     assert!(connector.connect(other.address, Expect::Role(NodeRole::Manager)).await.is_err());
     // A client that accepts any server presents its certificate, which the server refuses.
-    let cluster = ours.store.cluster.lock().unwrap().clone();
+    let cluster = ours.store.cluster.lock().clone();
     let mixed = Credentials::new(
         NodeKey::generate().unwrap(),
         &ours.issue(&NodeKey::generate().unwrap(), NodeRole::Manager, START),
         &cluster.root.certificates,
     );
     assert!(matches!(mixed, Err(skep_identity::CredentialsError::KeyMismatch)));
-    let theirs = other.store.cluster.lock().unwrap().root.certificates.clone();
+    let theirs = other.store.cluster.lock().root.certificates.clone();
     let key = NodeKey::generate().unwrap();
     let certificate = ours.issue(&key, NodeRole::Manager, START);
     let pem = key.to_pem();
@@ -475,7 +475,7 @@ async fn a_certificate_of_another_cluster_is_refused_on_both_sides() {
 async fn raw_tls(w: &World, certificate: &str, key: &str) -> std::io::Result<()> {
     use rustls_pki_types::pem::PemObject;
     use tokio::io::AsyncReadExt;
-    let roots = w.store.cluster.lock().unwrap().root.certificates.clone();
+    let roots = w.store.cluster.lock().root.certificates.clone();
     let mut store = rustls::RootCertStore::empty();
     for root in skep_identity::pem::certificates(&roots).unwrap() {
         store.add(root).unwrap();

@@ -26,10 +26,11 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use async_trait::async_trait;
     use futures_util::FutureExt;
+    use parking_lot::Mutex;
     use skep_core::admission::ingress::present;
     use skep_core::world::World;
     use skep_proto::model::Annotations;
@@ -47,8 +48,8 @@ mod tests {
     #[async_trait]
     impl Propose for ContendedLog {
         async fn propose(&self, group: Group) -> Result<Outcome, ProposeError> {
-            let mut world = self.world.lock().unwrap();
-            let mut others = self.others.lock().unwrap();
+            let mut world = self.world.lock();
+            let mut others = self.others.lock();
             if *others > 0 {
                 *others -= 1;
                 world.update_cluster(|cluster| cluster.subnet_size -= 1);
@@ -67,8 +68,8 @@ mod tests {
             &self,
             make: impl Fn(&State) -> Result<Option<Group>, ControlError>,
         ) -> Result<Arc<State>, ControlError> {
-            *self.others.lock().unwrap() = 3;
-            let view = || self.world.lock().unwrap().view();
+            *self.others.lock() = 3;
+            let view = || self.world.lock().view();
             latest::commit(self, view(), || std::future::ready(Ok(view())).boxed(), make).await?;
             Ok(view())
         }
@@ -81,7 +82,7 @@ mod tests {
         assert_eq!((present(&state), state.cluster().unwrap().subnet_size), (None, 21));
         let annotations = Annotations { name: "front".into(), ..Annotations::default() };
         let spec = NetworkSpec { annotations, ingress: true, ..NetworkSpec::default() };
-        let make = |id| creation(&log.world.lock().unwrap().view(), NetworkId(id), &spec).map(Some);
+        let make = |id| creation(&log.world.lock().view(), NetworkId(id), &spec).map(Some);
         assert!(make(8).unwrap().is_some());
         let state = log.commit(|state| creation(state, NetworkId(7), &spec).map(Some)).await.unwrap();
         assert_eq!((present(&state).as_deref(), state.cluster().unwrap().subnet_size), (Some("front"), 18));

@@ -124,7 +124,7 @@ pub struct Control {
     /// Transactions that create networks take turns, since all would choose the next free subnet.
     subnets: Arc<tokio::sync::Mutex<()>>,
     /// When the last barrier that succeeded had begun.
-    confirmed: Arc<std::sync::Mutex<Option<Instant>>>,
+    confirmed: Arc<parking_lot::Mutex<Option<Instant>>>,
 }
 
 struct AllReadings {
@@ -204,8 +204,8 @@ impl Control {
         Ok(self.local_state())
     }
 
-    fn confirmed(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
-        self.confirmed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn confirmed(&self) -> parking_lot::MutexGuard<'_, Option<Instant>> {
+        self.confirmed.lock()
     }
 
     async fn change(&self, change: Change) -> Result<(), ControlError> {

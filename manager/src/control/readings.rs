@@ -8,9 +8,10 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skep_proto::model::Version;
 
 use crate::store::{Object, RawId};
@@ -51,7 +52,7 @@ impl<T: Object> Readings<T> {
     where
         T: 'a,
     {
-        let mut remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = self.remembered.lock();
         // The end of a longer list would evict its beginning, and each list would be hashed again.
         for object in objects.into_iter().take(MAX_REMEMBERED) {
             let key = key(&**object, object.meta().version);
@@ -70,7 +71,7 @@ impl<T: Object> Readings<T> {
 
     /// Whether the spec that a client read at version `at` is still in force.
     pub fn is_in_force(&self, current: &T, at: Version) -> bool {
-        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
+        let remembered = self.remembered.lock();
         current.meta().version == at || remembered.hashes.get(&key(current, at)) == Some(&self.hash(current))
     }
 

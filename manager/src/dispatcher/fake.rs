@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 use skep_proto::model::network::NetworkSpec;
 use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, VirtualIp};
@@ -122,7 +123,7 @@ impl ClusterWatch for FakeWatch {
     async fn next(&mut self) -> Option<(Arc<dyn ClusterView>, Changes)> {
         let seen = self.seen;
         self.published.wait_for(|index| *index > seen).await.ok()?;
-        let (mut all, log) = (Touched::default(), self.log.lock().unwrap());
+        let (mut all, log) = (Touched::default(), self.log.lock());
         for (view, touched) in log.iter().filter(|(view, _)| view.index > seen) {
             self.seen = view.index;
             all.tasks.extend(&touched.tasks);
@@ -158,21 +159,21 @@ impl FakeStore {
             refuses: AtomicBool::new(false),
             delays_doubts: AtomicBool::new(false),
         });
-        store.state.lock().unwrap().cluster = Some(Arc::new(cluster()));
+        store.state.lock().cluster = Some(Arc::new(cluster()));
         store
     }
 
     pub(crate) fn read(&self) -> FakeView {
-        self.state.lock().unwrap().clone()
+        self.state.lock().clone()
     }
 
     /// Applies one entry, then reports what it changed.
     pub(crate) fn entry(&self, change: impl FnOnce(&mut FakeView) -> Touched) {
         let index = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             let touched = change(&mut state);
             state.index += 1;
-            self.log.lock().unwrap().push((Arc::new(state.clone()), touched));
+            self.log.lock().push((Arc::new(state.clone()), touched));
             state.index
         };
         self.index.send_replace(index);
@@ -279,7 +280,7 @@ impl ClusterStore for FakeStore {
         if self.refuses.load(Ordering::SeqCst) {
             return Err(ProposeError::NoLeader);
         }
-        self.batches.lock().unwrap().push(batch.clone());
+        self.batches.lock().push(batch.clone());
         for update in batch {
             let handle = self.read().task(update.task).map(|task| task.handle);
             if let Some(handle) = handle {
@@ -295,7 +296,7 @@ impl ClusterStore for FakeStore {
         if self.refuses.load(Ordering::SeqCst) {
             return Err(ProposeError::NoLeader);
         }
-        self.node_changes.lock().unwrap().push(change.clone());
+        self.node_changes.lock().push(change.clone());
         if change.state == NodeState::Unknown && self.delays_doubts.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_secs(3)).await;
         }

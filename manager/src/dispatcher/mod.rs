@@ -67,7 +67,7 @@ pub use store_adapter::StoreAdapter;
 pub use store_api::{ClusterStore, ClusterView};
 pub use streams::{Relay, StreamError, Streams};
 
-use serving::{Serving, lock};
+use serving::Serving;
 use session::{AgentSession, log_end};
 
 /// Periods and time limits of the dispatcher.
@@ -279,7 +279,7 @@ impl Dispatcher {
 
     /// Waits until all connected gateways have applied the state of that index, but not for one that is silent.
     pub async fn delivered(&self, index: u64) {
-        let others = self.serving().map(|serving| lock(&serving.router).others.addresses()).unwrap_or_default();
+        let others = self.serving().map(|serving| serving.router.lock().others.addresses()).unwrap_or_default();
         let elsewhere = join_all(others.into_iter().map(|manager| self.managers.delivered(manager, index)));
         let _ = tokio::join!(self.delivered_here(index), timeout(self.timing.drain, elsewhere));
     }
@@ -314,7 +314,7 @@ impl Dispatcher {
     /// The manager to ask about a node's session. `None` if there is no leader.
     fn manager_of(&self, node: NodeId) -> Option<Whose> {
         let Some(serving) = self.serving() else { return self.leader_address().map(Whose::Other) };
-        let other = if serving.has_session(node) { None } else { lock(&serving.router).others.manager_of(node) };
+        let other = if serving.has_session(node) { None } else { serving.router.lock().others.manager_of(node) };
         Some(other.map_or(Whose::Own, Whose::Other))
     }
 

@@ -3,9 +3,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_proto::model::session::{ManagerPeer, OpenStream, TaskVitals};
 use skep_proto::model::view::FULL_MESH;
 use skep_proto::model::{NodeId, NodeState, TaskId, Timestamp};
@@ -158,7 +159,7 @@ impl Serving {
         let arrived = Instant::now();
         loop {
             {
-                let mut sessions = lock(&self.sessions);
+                let mut sessions = self.sessions.lock();
                 let session = sessions.get_mut(&node).filter(|session| session.origin.is_other_host(newcomer))?;
                 if session.last_message.elapsed() > session.heartbeat * 3 / 2 {
                     return None;
@@ -174,7 +175,7 @@ impl Serving {
 
     /// The address of a host that was recently refused as a copy of the node.
     pub(super) fn copy_of(&self, node: NodeId) -> Option<IpAddr> {
-        let (address, at) = lock(&self.sessions).get(&node)?.copy?;
+        let (address, at) = self.sessions.lock().get(&node)?.copy?;
         (at.elapsed() < COPY_MEMORY).then_some(address)
     }
 
@@ -192,7 +193,7 @@ impl Serving {
         let (sender, streams) = mpsc::channel(64);
         let end = self.over.child_token();
         let (heartbeat, instance) = (self.heartbeat(), origin.instance);
-        lock(&self.troubles).connected(node, instance, Instant::now());
+        self.troubles.lock().connected(node, instance, Instant::now());
         let session = Session {
             id,
             end: end.clone(),
@@ -203,12 +204,12 @@ impl Serving {
             last_message: Instant::now(),
             copy: None,
         };
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         if let Some(older) = sessions.insert(node, session) {
             older.end.cancel();
         }
         // Under the lock, so that of two simultaneous sessions the same one is current in both places.
-        let mut router = lock(&self.router);
+        let mut router = self.router.lock();
         let cell = router.insert((node, id));
         router.facts.remove_about(|earlier| Fact::Session(node, earlier));
         router.facts.insert(Fact::Session(node, instance));
@@ -219,8 +220,8 @@ impl Serving {
 
     /// Removes a session, unless a newer one has replaced it.
     pub(super) fn end(&self, node: NodeId, id: u64, cell: &Arc<DirtyCell>) {
-        let mut sessions = lock(&self.sessions);
-        let mut router = lock(&self.router);
+        let mut sessions = self.sessions.lock();
+        let mut router = self.router.lock();
         router.remove(node, cell);
         if sessions.get(&node).is_some_and(|session| session.id == id) {
             sessions.remove(&node);
@@ -231,12 +232,12 @@ impl Serving {
     }
 
     pub(super) fn has_session(&self, node: NodeId) -> bool {
-        lock(&self.sessions).contains_key(&node)
+        self.sessions.lock().contains_key(&node)
     }
 
     /// The node has sent a message.
     pub(super) fn received(&self, node: NodeId) {
-        let heartbeat = lock(&self.sessions).get_mut(&node).map(|session| {
+        let heartbeat = self.sessions.lock().get_mut(&node).map(|session| {
             session.last_message = Instant::now();
             session.heartbeat
         });
@@ -253,7 +254,7 @@ impl Serving {
     /// Records the heartbeat period that the node is sent. Until its next heartbeat the longer of the two periods
     /// counts.
     pub(super) fn set_heartbeat(&self, node: NodeId, session: u64, heartbeat: Duration) {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         let Some(session) = sessions.get_mut(&node).filter(|s| s.id == session) else { return };
         let before = std::mem::replace(&mut session.heartbeat, heartbeat);
         drop(sessions);
@@ -262,12 +263,12 @@ impl Serving {
 
     /// Queues a status for the next proposal.
     pub(super) fn queue_status(&self, update: StatusUpdate) {
-        lock(&self.queue).push(update, Instant::now());
+        self.queue.lock().push(update, Instant::now());
         self.queue_changed.notify_one();
     }
 
     pub(super) fn set_vitals(&self, node: NodeId, session: u64, task: TaskId, vitals: TaskVitals) {
-        if let Some(session) = lock(&self.sessions).get_mut(&node).filter(|s| s.id == session) {
+        if let Some(session) = self.sessions.lock().get_mut(&node).filter(|s| s.id == session) {
             session.vitals.insert(task, vitals);
         }
     }
@@ -276,9 +277,9 @@ impl Serving {
     pub(super) fn set_ready(&self, view: &dyn ClusterView, node: NodeId, task: TaskId, ready: bool) {
         let fact = Fact::Unready(node, task);
         if ready {
-            lock(&self.router).facts.remove(fact);
+            self.router.lock().facts.remove(fact);
         } else {
-            lock(&self.router).facts.insert(fact);
+            self.router.lock().facts.insert(fact);
         }
         self.set_unready(view, task, self.managers.own(), !ready);
     }
@@ -290,14 +291,14 @@ impl Serving {
         }
         let Some(task) = view.task(task) else { return };
         let touched = TouchedTask { handle: task.handle, service: task.service, old_node: None, new_node: task.node };
-        lock(&self.probed).push(touched);
+        self.probed.lock().push(touched);
         self.probed_changed.notify_one();
     }
 
     pub(super) fn drop_vitals(&self, node: NodeId, session: u64, gone: &[TaskId]) {
         let view = self.store.view();
         gone.iter().for_each(|task| self.set_ready(&*view, node, *task, true));
-        if let Some(session) = lock(&self.sessions).get_mut(&node).filter(|s| s.id == session) {
+        if let Some(session) = self.sessions.lock().get_mut(&node).filter(|s| s.id == session) {
             gone.iter().for_each(|task| {
                 session.vitals.remove(task);
             });
@@ -305,28 +306,28 @@ impl Serving {
     }
 
     pub(super) fn vitals(&self, node: NodeId, task: TaskId) -> Option<TaskVitals> {
-        lock(&self.sessions).get(&node)?.vitals.get(&task).cloned()
+        self.sessions.lock().get(&node)?.vitals.get(&task).cloned()
     }
 
     pub(super) fn connected(&self) -> Vec<NodeId> {
-        lock(&self.sessions).keys().copied().collect()
+        self.sessions.lock().keys().copied().collect()
     }
 
     /// Sends the node a request for a stream.
     pub(super) fn request_stream(&self, node: NodeId, open: OpenStream) -> Result<(), NoSession> {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         let session = sessions.get(&node).ok_or(NoSession::NotConnected(node))?;
         session.streams.try_send(open).map_err(|_| NoSession::Busy(node))
     }
 
     /// Publishes a directory for each change.
     async fn route(&self, mut watch: Box<dyn ClusterWatch>) {
-        let mut directory = Directory::clone(&lock(&self.router).directory());
+        let mut directory = Directory::clone(&self.router.lock().directory());
         loop {
             let (view, changes) = tokio::select! {
                 Some(next) = watch.next() => next,
                 () = self.probed_changed.notified() => {
-                    let tasks = std::mem::take(&mut *lock(&self.probed));
+                    let tasks = std::mem::take(&mut *self.probed.lock());
                     (Arc::clone(&directory.view), Changes::Some(Touched { tasks, ..Touched::default() }))
                 }
             };
@@ -336,7 +337,7 @@ impl Serving {
             };
             nodes.into_iter().for_each(|node| self.follow_state(node, &*directory.view, &*view));
             let update = directory.update(view, &changes, &self.unready);
-            lock(&self.router).publish(directory.clone(), &changes, update);
+            self.router.lock().publish(directory.clone(), &changes, update);
             self.published.send_replace(directory.view.index());
             self.choose_partners(&directory);
         }
@@ -346,7 +347,7 @@ impl Serving {
         match [before, now].map(|view| view.node(node).map(|node| node.state)) {
             [_, None] => {
                 self.dismiss(node);
-                lock(&self.troubles).forget(node);
+                self.troubles.lock().forget(node);
             }
             [before, now] if before == now => {}
             [_, Some(NodeState::Ready)] => self.ensure_deadline(node),
@@ -364,7 +365,7 @@ impl Serving {
     pub(super) fn hand_over(&self, view: &dyn ClusterView, node: NodeId) {
         self.dismiss(node);
         let unready = {
-            let mut router = lock(&self.router);
+            let mut router = self.router.lock();
             router.hand_over(node);
             router.facts.remove_about(|task| Fact::Unready(node, task))
         };
@@ -377,15 +378,15 @@ impl Serving {
 
     /// Ends the session of a node, and stops waiting for it to withdraw its routes.
     pub(super) fn dismiss(&self, node: NodeId) {
-        if let Some(session) = lock(&self.sessions).get(&node) {
+        if let Some(session) = self.sessions.lock().get(&node) {
             session.end.cancel();
         }
-        lock(&self.router).forget(node);
+        self.router.lock().forget(node);
     }
 
     /// Whether all nodes that count know `key` as the next key of `node`.
     pub(super) fn is_key_known(&self, node: NodeId, key: Key) -> bool {
-        lock(&self.router).is_key_known(node, key, self.now(), self.timing.down_counts)
+        self.router.lock().is_key_known(node, key, self.now(), self.timing.down_counts)
     }
 
     /// Makes sessions check regularly whether their node's next key is known: that a node has been down long enough not
@@ -393,9 +394,9 @@ impl Serving {
     async fn watch_keys(&self) {
         loop {
             sleep(self.timing.down_counts / KEY_CHECKS).await;
-            lock(&self.router).check_keys();
+            self.router.lock().check_keys();
             self.prune_redirects();
-            lock(&self.troubles).prune(Instant::now());
+            self.troubles.lock().prune(Instant::now());
         }
     }
 
@@ -404,7 +405,7 @@ impl Serving {
         let mut last = Instant::now();
         loop {
             let next = {
-                let mut queue = lock(&self.queue);
+                let mut queue = self.queue.lock();
                 if queue.is_due(Instant::now()) { None } else { Some(queue.next()) }
             };
             if let Some(next) = next {
@@ -414,24 +415,20 @@ impl Serving {
                 }
                 continue;
             }
-            if lock(&self.queue).len() < BATCH {
+            if self.queue.lock().len() < BATCH {
                 sleep_until(last + COLLECT_TIME).await;
             }
             last = Instant::now();
-            let mut batch = lock(&self.queue).take(last);
+            let mut batch = self.queue.lock().take(last);
             // A node sends its statuses to its new manager again, and a retry here would overwrite newer ones.
             batch.retain(|update| !self.has_moved(update.node));
             if let Err(error) = self.store.record_statuses(batch.clone()).await {
                 tracing::warn!(statuses = batch.len(), error = %chain(&error), "statuses not recorded");
-                lock(&self.queue).put_back(batch);
+                self.queue.lock().put_back(batch);
                 sleep(self.timing.retry).await;
             }
         }
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(super) async fn sleep_until_or_never(at: Option<Instant>) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use skep_proto::model::traffic::Usage;
 use skep_proto::model::{NodeId, NodeState, route};
 
-use super::serving::{Serving, lock};
+use super::serving::Serving;
 use super::sharing::MAX_USAGE;
 
 const PRUNING: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ impl Serving {
     /// A node reports only on its own tasks, and on routes only if it has a gateway.
     pub(super) fn receive_usage(&self, node: NodeId, usage: Usage) {
         if !self.leads() {
-            let queue = &mut lock(&self.sharing).for_leader.usage;
+            let queue = &mut self.sharing.lock().for_leader.usage;
             queue.extend((queue.len() < MAX_USAGE).then_some((node, usage)));
             return;
         }
@@ -52,7 +52,7 @@ impl Serving {
 
     /// Whether all gateways on nodes that are up, and have no other manager, have applied the state of that index.
     pub(super) fn gateways_have(&self, index: u64) -> bool {
-        let (view, router) = (self.store.view(), lock(&self.router));
+        let (view, router) = (self.store.view(), self.router.lock());
         let lacks = |node: NodeId| {
             router.routing.progress(node).unwrap_or_default().index < index
                 && !router.others.has_routes(node)

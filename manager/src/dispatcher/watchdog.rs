@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::chain;
 use super::nodes::silence::{Census, Silence, Verdict};
-use super::serving::{Serving, lock, sleep_until_or_never};
+use super::serving::{Serving, sleep_until_or_never};
 use super::sharing::LOSS_NOTICED;
 use super::store_api::NodeChange;
 use crate::rpc::tunnel::{PROBE, Reach};
@@ -46,13 +46,13 @@ struct EndOfTerm<'a>(&'a Serving);
 
 impl Drop for EndOfTerm<'_> {
     fn drop(&mut self) {
-        *lock(&self.0.watchdog) = None;
+        *self.0.watchdog.lock() = None;
     }
 }
 
 impl Serving {
     pub(super) fn leads(&self) -> bool {
-        lock(&self.watchdog).is_some()
+        self.watchdog.lock().is_some()
     }
 
     /// Leads from now on, until the future is dropped. It never ends.
@@ -73,8 +73,8 @@ impl Serving {
         }
         silence.returning.expect(expected, now, self.end_of_grace());
         *self.reports.measurements() = Default::default();
-        lock(&self.sharing).for_leader = Default::default();
-        *lock(&self.watchdog) = Some(Watchdog { silence, gathering: None });
+        self.sharing.lock().for_leader = Default::default();
+        *self.watchdog.lock() = Some(Watchdog { silence, gathering: None });
         let end = EndOfTerm(self);
         async move {
             let _end = end;
@@ -85,7 +85,7 @@ impl Serving {
     /// A node with a session here has sent a message, or was sent the period `heartbeat`.
     pub(super) fn heard(&self, node: NodeId, heartbeat: Duration) {
         if !self.extend_deadline(node, self.timing.node_timeout(heartbeat)) {
-            lock(&self.sharing).for_leader.heard.insert(node);
+            self.sharing.lock().for_leader.heard.insert(node);
         }
     }
 
@@ -126,7 +126,7 @@ impl Serving {
         let lost = Vec::from_iter(nodes.iter().filter(is_lost).map(|other| other.id));
         let all = lost.len() + nodes.iter().filter(|other| is_alive(other) && other.id != self.managers.own()).count();
         let now = Instant::now();
-        let until = match &mut *lock(&self.watchdog) {
+        let until = match &mut *self.watchdog.lock() {
             Some(watchdog) if (Census { silent: lost.len(), all }).is_mostly_silent() => {
                 watchdog.gathering.take_if(|until| *until + self.timing.grace <= now);
                 *watchdog.gathering.get_or_insert(now + self.timing.grace)
@@ -176,7 +176,7 @@ impl Serving {
 
     /// `None` unless this manager leads.
     fn with_silence<T>(&self, change: impl FnOnce(&mut Silence) -> T) -> Option<T> {
-        let mut watchdog = lock(&self.watchdog);
+        let mut watchdog = self.watchdog.lock();
         let silence = &mut watchdog.as_mut()?.silence;
         let before = silence.deadlines.next();
         let result = change(silence);
@@ -231,7 +231,7 @@ impl Serving {
         if suspects.is_empty() {
             return;
         }
-        let managers = lock(&self.router).directory().peers.managers();
+        let managers = self.router.lock().directory().peers.managers();
         let others = Vec::from_iter(managers.iter().filter(|m| m.node != self.managers.own()).map(|m| m.address));
         let probed = suspects.iter().take(if may_probe { MAX_PROBES } else { 0 });
         let reaches = join_all(probed.map(|node| self.probe(node, &others))).await;

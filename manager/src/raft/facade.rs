@@ -158,7 +158,7 @@ impl Raft {
             applied,
             leader,
             leader_called: tokio::sync::Notify::new(),
-            growth: std::sync::Mutex::default(),
+            growth: parking_lot::Mutex::default(),
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         tasks.spawn(erase(leadership::keep(Arc::clone(&shared), leader_tx, tenure_tx, stop.clone())));

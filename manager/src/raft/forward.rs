@@ -15,7 +15,7 @@ use super::types::Peer;
 /// Entries queued on the stream. The proposer keeps fewer in flight.
 const QUEUE: usize = 64;
 
-type Pending = Arc<std::sync::Mutex<HashMap<u64, oneshot::Sender<Outcome>>>>;
+type Pending = Arc<parking_lot::Mutex<HashMap<u64, oneshot::Sender<Outcome>>>>;
 
 #[derive(Clone)]
 struct Open {
@@ -74,7 +74,7 @@ impl Forwarder {
         let request = state.next;
         let permit = open.requests.reserve().await.ok()?;
         let (answer, rx) = oneshot::channel();
-        open.pending.lock().expect("no one panics while holding the answers").insert(request, answer);
+        open.pending.lock().insert(request, answer);
         permit.send(pb::ProposeRequest { request, entry });
         Some(rx)
     }
@@ -93,7 +93,7 @@ impl Forwarder {
         let sender = requests.downgrade();
         self.shared.runtime.spawn(async move {
             while let Ok(Some(answer)) = answers.message().await {
-                let waiter = waiting.lock().expect("no one panics while holding the answers").remove(&answer.request);
+                let waiter = waiting.lock().remove(&answer.request);
                 if let Some(waiter) = waiter {
                     // The caller may no longer be waiting.
                     let _ = waiter.send(outcome(answer.result));
@@ -105,7 +105,7 @@ impl Forwarder {
             if let Some(sender) = sender.upgrade() {
                 sender.closed().await;
             }
-            waiting.lock().expect("no one panics while holding the answers").clear();
+            waiting.lock().clear();
         });
         Some(Open { leader: leader.clone(), requests, pending })
     }

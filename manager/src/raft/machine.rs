@@ -1,12 +1,13 @@
 //! The interface of the replicated state, and how openraft drives it.
 
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::snapshot::{SnapshotFile, SnapshotStore};
@@ -86,7 +87,7 @@ impl StateMachine {
     fn apply_batch(&mut self, batch: &mut Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut replies = Vec::with_capacity(batch.len());
         {
-            let mut machine = self.machine.lock().expect("no one panics while holding the machine");
+            let mut machine = self.machine.lock();
             for (entry, responder) in batch.drain(..) {
                 let reply = match entry.payload {
                     EntryPayload::Blank => Bytes::new(),
@@ -138,7 +139,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let source = self.machine.lock().expect("no one panics while holding the machine").snapshot();
+        let source = self.machine.lock().snapshot();
         Builder { source: Mutex::new(Some(source)), meta: self.meta(), snapshots: self.snapshots.clone() }
     }
 
@@ -149,7 +150,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .workers()
             .run(move || {
                 let mut reader = file.open()?;
-                machine.lock().expect("no one panics while holding the machine").restore(&mut reader)?;
+                machine.lock().restore(&mut reader)?;
                 reader.finish()
             })
             .await??;
@@ -177,7 +178,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let source = self.source.get_mut().expect("the lock is never held").take();
+        let source = self.source.get_mut().take();
         let source = source.ok_or_else(|| io::Error::other("this version was already written out"))?;
         let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
         let file = self

@@ -1,7 +1,6 @@
 //! One member of the group: the state that its parts share, and its answers to other members.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use openraft::errors::{ClientWriteError, ForwardToLeader, LinearizableReadError,
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use openraft::{Instant as _, ReadPolicy};
+use parking_lot::{Mutex, MutexGuard};
 use skep_wire::raft as pb;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -172,7 +172,7 @@ impl Shared {
     }
 
     pub(crate) fn growth(&self) -> MutexGuard<'_, Growth> {
-        self.growth.lock().expect("no one panics while holding the log's growth")
+        self.growth.lock()
     }
 
     /// The members that answered this leader within its lease, including itself. Empty if this member does not lead.

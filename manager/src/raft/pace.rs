@@ -5,9 +5,10 @@
 //! safety.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// The unit of Docker's `HeartbeatTick` and `ElectionTick`.
@@ -63,7 +64,7 @@ impl SharedPace {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, Pace> {
-        self.0.lock().expect("no one panics while holding the pace")
+        self.0.lock()
     }
 }
 

@@ -9,10 +9,11 @@
 //! encrypted connection, because every manager seals with its own key.
 
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use skep_io::thread::Workers;
 
@@ -106,8 +107,8 @@ impl SnapshotStore {
         self.lock().clone()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Option<(SnapshotMeta, SnapshotFile)>> {
-        self.current.lock().expect("no one panics while holding the current snapshot")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Option<(SnapshotMeta, SnapshotFile)>> {
+        self.current.lock()
     }
 
     /// Starts a snapshot, under a name that marks it as incomplete.

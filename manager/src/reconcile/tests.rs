@@ -1,8 +1,9 @@
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_core::allocator::Allocator;
 use skep_core::orchestrator::Orchestrator;
 use skep_core::reaper::Reaper;
@@ -28,7 +29,7 @@ impl Propose for Direct {
         if self.is_lost.load(Ordering::Relaxed) {
             return Err(ProposeError::NoLeader);
         }
-        Ok(self.world.lock().unwrap().propose(vec![group]).remove(0))
+        Ok(self.world.lock().propose(vec![group]).remove(0))
     }
 }
 
@@ -44,7 +45,7 @@ impl Run {
         let store = crate::store::tests::publish(&mut world);
         let direct =
             Arc::new(Direct { world: Mutex::new(world), is_lost: AtomicBool::new(false), tried: AtomicUsize::new(0) });
-        let (begin, start) = (direct.world.lock().unwrap().now, tokio::time::Instant::now());
+        let (begin, start) = (direct.world.lock().now, tokio::time::Instant::now());
         let clock: Clock = Arc::new(move || Timestamp(begin.0).after(start.elapsed()));
         let stop = CancellationToken::new();
         let mut run = Self { direct, stop, planners: tokio::task::JoinSet::new() };
@@ -60,8 +61,8 @@ impl Run {
         self.planners.spawn(run(planner, Arc::clone(store), proposer, Arc::clone(clock), self.stop.clone()));
     }
 
-    fn world(&self) -> std::sync::MutexGuard<'_, World> {
-        self.direct.world.lock().unwrap()
+    fn world(&self) -> parking_lot::MutexGuard<'_, World> {
+        self.direct.world.lock()
     }
 
     async fn eventually(&self, within: Duration, condition: impl Fn(&World) -> bool) {

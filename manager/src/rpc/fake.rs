@@ -1,9 +1,10 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_identity::{Dialer, Stream};
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::mpsc;
@@ -27,7 +28,7 @@ pub(crate) struct MemoryListener(mpsc::Receiver<Accepted>);
 impl MemoryNet {
     pub(crate) fn listen(&self, address: SocketAddr) -> MemoryListener {
         let (sender, receiver) = mpsc::channel(16);
-        self.0.lock().unwrap().insert(address, sender);
+        self.0.lock().insert(address, sender);
         MemoryListener(receiver)
     }
 
@@ -39,7 +40,7 @@ impl MemoryNet {
 #[async_trait]
 impl Dialer for MemoryDialer {
     async fn dial(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        let listener = self.net.0.lock().unwrap().get(&to).cloned();
+        let listener = self.net.0.lock().get(&to).cloned();
         let (near, far) = duplex(64 << 10);
         let listener = listener.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         listener.send((far, self.from)).await.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;

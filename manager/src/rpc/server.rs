@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::OptionFuture;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use skep_identity::{Identity, LiveIdentity, Stream};
 use skep_proto::model::NodeRole;
 use tokio::net::TcpListener;
@@ -254,7 +255,7 @@ impl AnonymousConnections {
     }
 
     fn admit(this: &Arc<Self>, address: IpAddr) -> Option<AnonymousPermit> {
-        let mut open = this.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = this.open.lock();
         let (total, by_address) = &mut *open;
         let of_address = by_address.get(&address).copied().unwrap_or(0);
         if *total >= this.limits.anonymous || of_address >= this.limits.anonymous_per_address {
@@ -268,7 +269,7 @@ impl AnonymousConnections {
 
 impl Drop for AnonymousPermit {
     fn drop(&mut self) {
-        let mut open = self.connections.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.connections.open.lock();
         let (total, by_address) = &mut *open;
         *total -= 1;
         if let Some(count) = by_address.get_mut(&self.address) {

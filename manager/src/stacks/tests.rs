@@ -1,5 +1,4 @@
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use skep_backend::stacks::Draft;
 use skep_core::world::World;
 use skep_proto::model::secret::SecretData;
@@ -56,7 +55,7 @@ impl Execute for Cluster {
         match (document.resource(), document.name()) {
             ("done", "slow") => std::future::pending().await,
             ("done", "refused") => return Err(ControlError::Unsupported("this".into())),
-            _ => drop(self.0.lock().unwrap().propose(vec![crate::store::Group::of(Change::create(&document))])),
+            _ => drop(self.0.lock().propose(vec![crate::store::Group::of(Change::create(&document))])),
         }
         Ok(())
     }
@@ -70,7 +69,7 @@ impl PinImages for Copies {
 #[tokio::test]
 async fn a_stack_that_is_slow_refused_or_defective_delays_no_other() {
     let cluster = Arc::new(Cluster(Mutex::new(World::new())));
-    let store = crate::store::tests::publish(&mut cluster.0.lock().unwrap());
+    let store = crate::store::tests::publish(&mut cluster.0.lock());
     let want = async |path: &str| {
         let draft = Draft::new(None, format!("wanted/{path}"), SecretData::default());
         cluster.execute(Step::Put(draft).into()).await.unwrap();

@@ -1,8 +1,9 @@
 //! Where the writer publishes versions of the state and readers get them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::State;
@@ -73,7 +74,7 @@ impl Store {
 
     /// Versions are published under this lock, so a view that is taken under it matches the ring.
     fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 }
 

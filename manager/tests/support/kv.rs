@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use skep_manager::raft::EntryCodec;
@@ -92,12 +93,12 @@ impl Machine for Kv {
         hash.update(index.to_le_bytes());
         hash.update(payload);
         self.state.digest = hash.finalize().into();
-        self.trace.lock().unwrap().insert(index, self.state.digest);
+        self.trace.lock().insert(index, self.state.digest);
         Ok(Bytes::copy_from_slice(&index.to_le_bytes()))
     }
 
     fn publish(&mut self) {
-        *self.view.lock().unwrap() = Arc::new(self.state.clone());
+        *self.view.lock() = Arc::new(self.state.clone());
     }
 
     fn snapshot(&self) -> Box<dyn SnapshotSource> {
@@ -108,7 +109,7 @@ impl Machine for Kv {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
         self.state = postcard::from_bytes(&bytes).map_err(io::Error::other)?;
-        self.trace.lock().unwrap().insert(self.state.applied, self.state.digest);
+        self.trace.lock().insert(self.state.applied, self.state.digest);
         self.publish();
         Ok(())
     }

@@ -5,10 +5,11 @@ pub mod kv;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kv::{Change, Codec, Kv, State, Trace, View};
+use parking_lot::Mutex;
 use skep_manager::raft::config::Config;
 use skep_manager::raft::disk::Folder;
 use skep_manager::raft::network::{ConnectError, Connector, endpoint};
@@ -52,7 +53,7 @@ pub struct Node {
 
 impl Node {
     pub fn state(&self) -> Arc<State> {
-        Arc::clone(&self.view.lock().unwrap())
+        Arc::clone(&self.view.lock())
     }
 
     /// Simulates a power failure: nothing is reported or flushed.
@@ -95,16 +96,16 @@ impl Group {
 
     /// Lets member `id` start at another address.
     pub fn forget_address(&self, id: RaftId) {
-        self.addresses.lock().unwrap().remove(&id);
+        self.addresses.lock().remove(&id);
     }
 
     /// Starts member `id`, as a new member or from its folder.
     pub async fn start(&self, id: RaftId) -> Node {
-        let known = self.addresses.lock().unwrap().get(&id).copied();
+        let known = self.addresses.lock().get(&id).copied();
         let wanted = known.unwrap_or_else(|| ([127, 0, 0, 1], 0).into());
         let incoming = eventually_some(|| TcpIncoming::bind(wanted).ok()).await.with_nodelay(Some(true));
         let address = incoming.local_addr().unwrap();
-        self.addresses.lock().unwrap().insert(id, address);
+        self.addresses.lock().insert(id, address);
 
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut config = Config::new(id, CLUSTER);

@@ -10,12 +10,12 @@ mod recent;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use changes::ChangeFiles;
 pub use changes::{ChangeQuery, MAX_CHANGES};
 use file::EventFile;
 use futures_util::stream::{BoxStream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
 use recent::Recent;
 use serde::{Deserialize, Serialize};
 use skep_proto::model::Timestamp;
@@ -157,7 +157,7 @@ impl EventLog {
                 return;
             }
             // Without room on the disk, the event is in memory at least.
-            let _ = file.lock().unwrap_or_else(PoisonError::into_inner).add(&line);
+            let _ = file.lock().add(&line);
         }
         if let Some(changes) = self.changes.as_ref().filter(|_| event.is_requested) {
             // As above.
@@ -193,7 +193,7 @@ impl EventLog {
 
     fn past(&self) -> MutexGuard<'_, Recent> {
         // A poisoned lock is harmless: at worst an event is skipped.
-        self.past.lock().unwrap_or_else(PoisonError::into_inner)
+        self.past.lock()
     }
 }
 

@@ -16,7 +16,6 @@ use skep_proto::model::stack::release::State;
 use skep_stack::settings::Values;
 use skep_stack::{Amendment, Answer, Request, Revision, StackError, Unattended};
 
-use crate::lock;
 use crate::program::duration;
 use crate::shell::{Output, STACK, Shell};
 
@@ -102,7 +101,7 @@ impl Shell {
         mut output: Output,
     ) -> anyhow::Result<Output> {
         let (how, accepted_losses) = (How { force: flags.force, prune }, flags.accept_loss.iter().cloned().collect());
-        lock(&self.cluster.journal).clear();
+        self.cluster.journal.lock().clear();
         let answer = match self.stacks.apply(Request { how, accepted_losses, dry_run: flags.dry_run, ..request }).await
         {
             Ok(answer) => answer,

@@ -1,9 +1,10 @@
 //! The managers of a scenario: the core's [`World`] on the virtual clock.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use skep_backend::stacks::{Draft, Step};
 use skep_backend::state::{Changed, ClusterState, Followed, StateChange};
 use skep_backend::{ControlError, Documents};
@@ -15,7 +16,6 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::journal::Journal;
-use crate::lock;
 
 /// The first of January 2027, at midnight.
 const EPOCH: Timestamp = Timestamp(1_798_761_600_000);
@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     pub fn change<T>(&self, change: impl FnOnce(&mut World) -> T) -> T {
-        let mut world = lock(&self.world);
+        let mut world = self.world.lock();
         world.now = self.now();
         self.has_changed.notify_one();
         change(&mut world)
@@ -57,7 +57,7 @@ impl Cluster {
     pub async fn lead(&self) {
         loop {
             let (next, state) = {
-                let mut world = lock(&self.world);
+                let mut world = self.world.lock();
                 world.now = self.now();
                 (world.react(), world.view())
             };
@@ -76,7 +76,7 @@ impl Cluster {
 #[async_trait]
 impl Documents for Cluster {
     fn state(&self) -> Arc<dyn ClusterState> {
-        let mut world = lock(&self.world);
+        let mut world = self.world.lock();
         world.now = self.now();
         world.cluster_state()
     }

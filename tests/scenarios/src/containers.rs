@@ -1,10 +1,11 @@
 //! The containers of one machine: the agent's fake node, in which the scenario's programs run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
 use skep_proto::labels::STACK_LABEL;
@@ -18,7 +19,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;
-use crate::lock;
 use crate::program::{Program, Programs};
 
 /// How long each operation on a container takes.
@@ -57,25 +57,25 @@ impl Engine {
 
     /// Ends the programs of a service, or all, as an event from outside would.
     pub fn end_all(&self, service: Option<&str>, code: i32, cause: Cause) -> usize {
-        let mut units = Vec::from_iter(lock(&self.runs).values().map(|run| run.unit.clone()));
+        let mut units = Vec::from_iter(self.runs.lock().values().map(|run| run.unit.clone()));
         units.retain(|unit| service.is_none_or(|service| unit.spec.service_name == service));
         units.iter().for_each(|unit| self.end(unit, Exit { code, cause: Some(cause), ..Exit::default() }));
         units.len()
     }
 
     pub fn uses(&self, volume: &str) -> bool {
-        lock(&self.runs).values().any(|run| volumes_of(&run.unit).any(|(name, _)| name == volume))
+        self.runs.lock().values().any(|run| volumes_of(&run.unit).any(|(name, _)| name == volume))
     }
 
     /// The open ports in the network namespace of each running container.
     pub fn listening(&self) -> BTreeMap<String, BTreeSet<u16>> {
-        let tasks = Vec::from_iter(lock(&self.runs).keys().copied());
+        let tasks = Vec::from_iter(self.runs.lock().keys().copied());
         tasks.into_iter().map(|task| (ContainerId::of_task(task, 0).to_string(), self.ports(task))).collect()
     }
 
     /// The routes of those pages that its containers answer without an error.
     pub fn answered(&self, pages: &BTreeMap<String, Vec<Page>>) -> BTreeMap<String, BTreeSet<String>> {
-        let tasks = Vec::from_iter(lock(&self.runs).keys().copied());
+        let tasks = Vec::from_iter(self.runs.lock().keys().copied());
         let of_task = |task| {
             let (id, pages) = pages.get_key_value(&ContainerId::of_task(task, 0).to_string())?;
             let good = pages.iter().filter(|page| self.status(task, page).is_some_and(|status| status < 500));
@@ -86,26 +86,26 @@ impl Engine {
 
     fn status(&self, task: TaskId, page: &Page) -> Option<u16> {
         self.ports(task).get(&page.port)?;
-        let runs = lock(&self.runs);
+        let runs = self.runs.lock();
         let Run { program, began, .. } = runs.get(&task)?;
         program.answers.iter().rfind(|(_, after)| began.elapsed() >= *after).map(|(status, _)| *status)
     }
 
     fn ports(&self, task: TaskId) -> BTreeSet<u16> {
-        let (runs, journal) = (lock(&self.runs), lock(&self.cluster.journal));
+        let (runs, journal) = (self.runs.lock(), self.cluster.journal.lock());
         let network = runs.get(&task).map(|run| run.network);
         let open = runs.iter().filter(|(id, run)| Some(run.network) == network && journal.is_open(**id));
         open.filter_map(|(_, run)| Some(run.program.listens?.0)).collect()
     }
 
     fn program(&self, unit: &TaskUnit) -> Program {
-        lock(&self.programs).of(&unit.spec.task.containers[0])
+        self.programs.lock().of(&unit.spec.task.containers[0])
     }
 
     /// The newest running task of the service whose network the task joins.
     fn network_of(&self, unit: &TaskUnit) -> Option<TaskId> {
         let Some(owner) = unit.spec.task.shared_network() else { return Some(unit.task.id) };
-        let runs = lock(&self.runs);
+        let runs = self.runs.lock();
         let units = runs.values().map(|run| &run.unit).filter(|other| other.spec.service_name == owner);
         units.max_by_key(|other| other.task.spec.version).map(|other| other.task.id)
     }
@@ -115,7 +115,7 @@ impl Engine {
         let slot = if unit.task.slot > 1 { format!(".{}", unit.task.slot) } else { String::new() };
         let step = if skep_proto::model::pre_deploy::is_step(unit.task.spec.version) { " pre-deploy" } else { "" };
         let text = format!("{service}{slot}{step} ({image}) {what}");
-        lock(&self.cluster.journal).add(self.cluster.now(), unit.task.id, service, text);
+        self.cluster.journal.lock().add(self.cluster.now(), unit.task.id, service, text);
     }
 
     fn launch(&self, unit: &TaskUnit) {
@@ -125,19 +125,19 @@ impl Engine {
             self.node.set_health(id, HealthStatus::Starting);
         }
         let process = tokio::spawn(own.run(unit.clone(), program.clone()));
-        lock(&self.runs).insert(id, Run { unit: unit.clone(), program, network, process, began: Instant::now() });
+        self.runs.lock().insert(id, Run { unit: unit.clone(), program, network, process, began: Instant::now() });
     }
 
     async fn run(self: Arc<Self>, unit: TaskUnit, program: Program) {
         let listen = async {
             if let Some((_, after)) = program.listens {
                 sleep(after).await;
-                lock(&self.cluster.journal).open(unit.task.id, &unit.spec.service_name);
+                self.cluster.journal.lock().open(unit.task.id, &unit.spec.service_name);
             }
             if let Some(service) = &program.needs {
                 sleep(Duration::from_secs(1)).await;
                 let stack = unit.spec.service_labels.get(STACK_LABEL).cloned().unwrap_or_default();
-                if !lock(&self.cluster.journal).listens(&format!("{stack}_{service}")) {
+                if !self.cluster.journal.lock().listens(&format!("{stack}_{service}")) {
                     self.exit(&unit, 1);
                 }
             }
@@ -187,8 +187,8 @@ impl Engine {
     }
 
     fn kill(&self, task: TaskId) {
-        lock(&self.runs).remove(&task).into_iter().for_each(|run| run.process.abort());
-        lock(&self.cluster.journal).close(task);
+        self.runs.lock().remove(&task).into_iter().for_each(|run| run.process.abort());
+        self.cluster.journal.lock().close(task);
     }
 }
 
@@ -232,7 +232,7 @@ impl Executor for Engine {
 
     async fn create(&self, unit: &TaskUnit) -> Result<(), ExecutorError> {
         let names = {
-            let mut volumes = lock(&self.volumes);
+            let mut volumes = self.volumes.lock();
             let known = volumes.len();
             volumes_of(unit).for_each(|(name, _)| _ = volumes.entry(name).or_default());
             (volumes.len() > known).then(|| volumes.keys().cloned().collect())
@@ -246,7 +246,7 @@ impl Executor for Engine {
     async fn start(&self, unit: &TaskUnit) -> Result<Running, ExecutorError> {
         let running = self.node.start(unit).await?;
         for (name, _) in volumes_of(unit).filter(|(_, writes)| *writes) {
-            lock(&self.volumes).entry(name).or_default().push(unit.spec.task.containers[0].image.clone());
+            self.volumes.lock().entry(name).or_default().push(unit.spec.task.containers[0].image.clone());
         }
         self.note(unit, "starts");
         self.launch(unit);
@@ -284,7 +284,7 @@ impl Executor for Engine {
     /// The containers in its network namespace end with it.
     async fn release(&self, task: TaskId) -> Result<(), ExecutorError> {
         let joined =
-            Vec::from_iter(lock(&self.runs).values().filter(|run| run.network == task).map(|run| run.unit.clone()));
+            Vec::from_iter(self.runs.lock().values().filter(|run| run.network == task).map(|run| run.unit.clone()));
         for unit in joined {
             self.note(&unit, "loses its network");
             self.end(&unit, Exit { code: 143, is_interrupted: true, ..Exit::default() });

@@ -12,7 +12,6 @@ use skep_proto::model::transfer::{AssignedVolume, TransferPeer, TransferReport, 
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
-use crate::lock;
 use crate::machine::{Machine, Machines};
 
 /// Between two looks at the orders, while a node has any.
@@ -61,8 +60,8 @@ impl Machines {
         let orders = orders::of_node(state, machine.id);
         let mut transfers = Vec::from_iter(orders.volumes.iter().filter_map(|order| self.play_role(machine, order)));
         transfers.extend(orders.standbys.iter().flat_map(|order| self.stand_by(machine, order)));
-        let mut volumes = Vec::from_iter(lock(&machine.engine.volumes).keys().cloned());
-        if lock(&machine.disk).condition == Condition::Failed {
+        let mut volumes = Vec::from_iter(machine.engine.volumes.lock().keys().cloned());
+        if machine.disk.lock().condition == Condition::Failed {
             volumes.clear();
         }
         let known = state.nodes().get(machine.id).map(|node| &node.description);
@@ -79,7 +78,7 @@ impl Machines {
     /// The peer, if it can send its volumes.
     fn source(&self, peer: Option<TransferPeer>) -> Option<&Machine> {
         let source = self.all.iter().find(|one| Some(one.id) == peer.map(|peer| peer.node))?;
-        (source.is_on() && lock(&source.disk).condition != Condition::Failed).then_some(source)
+        (source.is_on() && source.disk.lock().condition != Condition::Failed).then_some(source)
     }
 
     fn play_role(&self, machine: &Machine, order: &AssignedVolume) -> Option<TransferReport> {
@@ -89,15 +88,15 @@ impl Machines {
             VolumeRole::Seal | VolumeRole::SetAside if machine.engine.uses(name) => return None,
             VolumeRole::Seal => TransferStage::Fenced,
             VolumeRole::Retire | VolumeRole::Discard | VolumeRole::SetAside => {
-                lock(&machine.engine.volumes).remove(name);
+                machine.engine.volumes.lock().remove(name);
                 TransferStage::Retired
             }
             VolumeRole::Receive => match self.source(order.peer) {
                 None => return Some(TransferReport::failed(name, *epoch, "the source does not answer")),
                 Some(source) if !order.is_last || source.engine.uses(name) => TransferStage::CaughtUp,
                 Some(source) => {
-                    let writers = lock(&source.engine.volumes).get(name).cloned().unwrap_or_default();
-                    lock(&machine.engine.volumes).insert(name.clone(), writers);
+                    let writers = source.engine.volumes.lock().get(name).cloned().unwrap_or_default();
+                    machine.engine.volumes.lock().insert(name.clone(), writers);
                     TransferStage::Received
                 }
             },
@@ -109,14 +108,14 @@ impl Machines {
         if let Some(epoch) = order.fence {
             return Vec::from_iter(take_over(machine, order, epoch));
         }
-        let (first, source, mut disk) = (&order.volumes[0], self.source(order.owner), lock(&machine.disk));
+        let (first, source, mut disk) = (&order.volumes[0], self.source(order.owner), machine.disk.lock());
         if disk.condition != Condition::Sound {
             return vec![TransferReport::failed(first, order.epoch, "its disk takes no writes")];
         }
         let is_current = |round: &Round| round.epoch == order.epoch && round.at.elapsed() < order.interval;
         let is_due = order.last_round.is_some() || !disk.copies.get(first).is_some_and(is_current);
         if is_due && let Some(source) = source {
-            let mut volumes = lock(&source.engine.volumes).clone();
+            let mut volumes = source.engine.volumes.lock().clone();
             volumes.retain(|name, _| order.volumes.contains(name));
             disk.copies.insert(first.clone(), Round { epoch: order.epoch, at: Instant::now(), volumes });
         }
@@ -132,10 +131,10 @@ impl Machines {
 }
 
 fn take_over(machine: &Machine, order: &StandbyOrder, epoch: u64) -> Option<TransferReport> {
-    let (first, mut disk) = (&order.volumes[0], lock(&machine.disk));
+    let (first, mut disk) = (&order.volumes[0], machine.disk.lock());
     let (round, fenced_at) = (disk.copies.get(first).cloned(), *disk.fences.entry(epoch).or_insert_with(Instant::now));
     if order.is_promoted && disk.condition == Condition::Sound {
-        lock(&machine.engine.volumes).extend(round?.volumes);
+        machine.engine.volumes.lock().extend(round?.volumes);
         return Some(TransferReport::new(first, epoch, TransferStage::Received));
     }
     let copy = round.map(|round| StandbyCopy {
@@ -150,7 +149,7 @@ fn take_over(machine: &Machine, order: &StandbyOrder, epoch: u64) -> Option<Tran
 
 impl Machine {
     pub fn set_disk(&self, condition: Condition, cluster: &Cluster) {
-        lock(&self.disk).condition = condition;
+        self.disk.lock().condition = condition;
         let certificate_expires = cluster.now().after(Duration::from_hours(90 * 24));
         let health = NodeHealth { disk_full: condition != Condition::Sound, certificate_expires, ..Default::default() };
         cluster.change(|world| world.update_node(self.id, |node| node.description.health = Some(health)));

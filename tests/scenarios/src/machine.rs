@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_agent::executor::Cause;
 use skep_agent::executor::files::Files;
 use skep_agent::reports::Reports;
@@ -29,7 +30,6 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Cluster;
 use crate::containers::Engine;
 use crate::disks::Disk;
-use crate::lock;
 use crate::program::Programs;
 
 /// Three missed heartbeats and a probe (`docs/reference/faults.md`).
@@ -103,7 +103,7 @@ fn join(name: &str, number: u8, cluster: &Cluster) -> NodeId {
 
 impl Machine {
     pub fn is_on(&self) -> bool {
-        lock(&self.power).is_on
+        self.power.lock().is_on
     }
 
     pub fn boot(&self) {
@@ -118,7 +118,7 @@ impl Machine {
         tasks.spawn(writer.run());
         tasks.spawn(Tasks::new(Arc::clone(&deps), []).run(CancellationToken::new()));
         tasks.spawn(keep_session(Arc::clone(&self.cluster), deps));
-        *lock(&self.power) = Power { is_on: true, _tasks: tasks };
+        *self.power.lock() = Power { is_on: true, _tasks: tasks };
         set_state(&self.cluster, self.id, NodeState::Ready, "");
     }
 
@@ -128,7 +128,7 @@ impl Machine {
             tokio::time::sleep(UNTIL_DOWN).await;
             set_state(&cluster, id, NodeState::Down, "heartbeat failure");
         });
-        *lock(&self.power) = Power { is_on: false, _tasks: tasks };
+        *self.power.lock() = Power { is_on: false, _tasks: tasks };
         self.engine.end_all(None, 255, Cause::Reboot);
     }
 }
@@ -212,7 +212,7 @@ impl Surveys for Machines {
     }
 
     async fn image_volumes(&self, reference: &str, _: Option<RegistryAuth>) -> Option<Vec<String>> {
-        let program = lock(&self.programs).of(&ContainerSpec { image: reference.into(), ..ContainerSpec::default() });
+        let program = self.programs.lock().of(&ContainerSpec { image: reference.into(), ..ContainerSpec::default() });
         (!program.is_missing).then_some(program.volumes)
     }
 }

@@ -16,10 +16,10 @@ use skep_features as _;
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use clap::Parser;
+use parking_lot::Mutex;
 use skep_proto::text::decode;
 
 use self::script::Script;
@@ -63,12 +63,12 @@ fn find(path: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
 /// Returns the failures, by the names of their files.
 fn run_all(files: &[PathBuf], record: bool) -> Vec<String> {
     let (waiting, failures) = (Mutex::new(files.iter()), Mutex::new(Vec::new()));
-    let next = || lock(&waiting).next();
+    let next = || waiting.lock().next();
     let work = || {
         while let Some(path) = next() {
             let outcome =
                 std::panic::catch_unwind(|| run(path, record)).unwrap_or_else(|_| Err(anyhow!("it panicked")));
-            lock(&failures).extend(outcome.err().map(|error| format!("{}: {error:#}", path.display())));
+            failures.lock().extend(outcome.err().map(|error| format!("{}: {error:#}", path.display())));
         }
     };
     std::thread::scope(|scope| {
@@ -76,7 +76,7 @@ fn run_all(files: &[PathBuf], record: bool) -> Vec<String> {
             std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work).expect("a thread can start");
         }
     });
-    let mut failures = std::mem::take(&mut *lock(&failures));
+    let mut failures = std::mem::take(&mut *failures.lock());
     failures.sort();
     failures
 }
@@ -90,11 +90,6 @@ fn run(path: &Path, record: bool) -> anyhow::Result<()> {
         Some(_) if record => Ok(std::fs::write(path, actual.to_string())?),
         Some(difference) => bail!("{difference}"),
     }
-}
-
-/// A scenario has one thread, and a panic ends it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -24,7 +24,6 @@ use skep_stack::Stacks;
 use crate::apply::{ApplyFlags, Source};
 use crate::cluster::Cluster;
 use crate::disks::Condition;
-use crate::lock;
 use crate::machine::Machines;
 use crate::program::duration;
 use crate::script::{Script, Step};
@@ -100,7 +99,7 @@ impl Shell {
     async fn step(&mut self, step: &Step) -> anyhow::Result<Output> {
         match Vec::from_iter(step.line.split(' '))[..] {
             ["nodes", ..] => bail!("`nodes` must be the first step"),
-            ["image", ..] => lock(&self.machines.programs).add(&step.line["image ".len()..])?,
+            ["image", ..] => self.machines.programs.lock().add(&step.line["image ".len()..])?,
             ["$", ref words @ ..] => {
                 let variables = Vec::from_iter(words.iter().map_while(|word| word.split_once('=')));
                 let command = &words[variables.len()..];
@@ -167,11 +166,11 @@ impl Shell {
             ["journal", ref services @ ..] => {
                 let services: Vec<_> =
                     services.iter().map(|name| self.existing(name)).collect::<anyhow::Result<_>>()?;
-                lock(&self.cluster.journal).lines(&services)
+                self.cluster.journal.lock().lines(&services)
             }
             ["downtime", service] => {
                 let service = self.existing(service)?;
-                let is_down = lock(&self.cluster.journal).was_interrupted(&service);
+                let is_down = self.cluster.journal.lock().was_interrupted(&service);
                 vec![if is_down { "for a time, no container listened" } else { "none" }.into()]
             }
             ["cd", directory] => {

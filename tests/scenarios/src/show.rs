@@ -11,7 +11,6 @@ use skep_observe::overview::Overview;
 use skep_proto::model::status::TaskPhase;
 use skep_proto::model::{Task, TaskState};
 
-use crate::lock;
 use crate::shell::{Output, STACK, Shell};
 
 impl Shell {
@@ -51,7 +50,7 @@ impl Shell {
     pub fn volumes(&self) -> Output {
         let mut lines = Vec::new();
         for machine in &self.machines.all {
-            for (name, writers) in lock(&machine.engine.volumes).iter() {
+            for (name, writers) in machine.engine.volumes.lock().iter() {
                 let mut writers = writers.clone();
                 writers.dedup();
                 lines.push(format!("{name} on {}: written by {}", machine.name, writers.join(", ")));

@@ -5,14 +5,13 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::machine::lock;
 use crate::scenario::{Scenario, Size};
 use crate::situation::Situation;
 use crate::trace::{Failure, Report};
@@ -58,14 +57,14 @@ impl Batch {
 
     fn run_all(&self) -> anyhow::Result<BTreeMap<u64, Report>> {
         let (seeds, reports) = (Mutex::new(self.seeds.clone()), Mutex::new(BTreeMap::new()));
-        let next = || lock(&seeds).next();
+        let next = || seeds.lock().next();
         let work = || -> anyhow::Result<()> {
             while let Some(seed) = next() {
                 let report = run_child(seed, self.size, self.only.as_deref(), self.log.as_deref())?;
                 if let Some(Failure { invariant, text }) = &report.failure {
                     println!("seed {seed} violates \"{invariant}\": {text}");
                 }
-                lock(&reports).insert(seed, report);
+                reports.lock().insert(seed, report);
             }
             Ok(())
         };
@@ -73,7 +72,7 @@ impl Batch {
             let threads: Vec<_> = (0..self.jobs).map(|_| scope.spawn(work)).collect();
             threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
         })?;
-        Ok(std::mem::take(&mut *lock(&reports)))
+        Ok(std::mem::take(&mut *reports.lock()))
     }
 
     /// Leaves out ever smaller groups of events, as long as the same invariant fails.

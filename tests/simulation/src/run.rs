@@ -22,7 +22,7 @@ use crate::faults::Faults;
 use crate::faults::accidents::{Accident, Saved};
 use crate::faults::hardships::{Hardship, Ordeal};
 use crate::invariants::{self, Invariant, convergence, no_leftovers, progress, releases};
-use crate::machine::{Machine, lock};
+use crate::machine::Machine;
 use crate::observed::Observed;
 use crate::scenario::{AROUND_ACCIDENT, Event, Kind, SPARES, STORM, Scenario};
 use crate::situation::Situation;
@@ -153,7 +153,7 @@ impl Run<'_> {
         self.complete(Phase::Witness { doomed })?;
         self.until(convergence::NAME, convergence::check)?;
         let length = if doomed.is_some() { ORDEAL.1 } else { ORDEAL.0 };
-        lock(&self.world.ledger).last_write = sys::elapsed();
+        self.world.ledger.lock().last_write = sys::elapsed();
         self.world.trouble_all(Duration::MAX / 2);
         self.world.ordeal = Some(ordeal);
         let is_replaced = |world: &World| world.ordeal.iter().all(|all| progress::is_replaced(world, all).is_ok());

@@ -1,14 +1,15 @@
 //! The machines of a run, and what is known of them from outside.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_manager::Manager;
 use skep_proto::model::NodeId;
 
 use crate::faults::hardships::Ordeal;
-use crate::machine::{Machine, lock};
+use crate::machine::Machine;
 use crate::observed::Observed;
 use crate::sys;
 use crate::work::Ledger;
@@ -82,12 +83,12 @@ impl World {
 
     /// Whether it was ever asked to leave the cluster.
     pub fn has_left(&self, name: &str) -> bool {
-        lock(&self.ledger).left.contains(name)
+        self.ledger.lock().left.contains(name)
     }
 
     /// Whether a user has asked to replace tasks of the service of this name.
     pub fn is_disturbed(&self, service: &str) -> bool {
-        lock(&self.ledger).disturbed.contains(service)
+        self.ledger.lock().disturbed.contains(service)
     }
 
     /// Whether no fault has affected any machine within `time`.

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::net::Ipv4Addr;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::now;
@@ -123,6 +124,6 @@ fn address(container: &Value, network: &str) -> Option<Ipv4Addr> {
     container["NetworkSettings"]["Networks"][network]["IPAddress"].as_str()?.parse().ok()
 }
 
-fn lock(lives: &Mutex<BTreeMap<String, Lifetime>>) -> std::sync::MutexGuard<'_, BTreeMap<String, Lifetime>> {
-    lives.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(lives: &Mutex<BTreeMap<String, Lifetime>>) -> parking_lot::MutexGuard<'_, BTreeMap<String, Lifetime>> {
+    lives.lock()
 }

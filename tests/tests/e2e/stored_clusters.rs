@@ -1,10 +1,10 @@
 //! A new release opens what earlier ones stored: the clusters in `tests/releases/`.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 use skep_test_support::run;
 use skep_tests::chaos::converge::api;
 use skep_tests::{Lab, Programs, eventually};
@@ -101,7 +101,7 @@ fn that_of_0_3_0_is_upgraded_without_restarting_a_container() {
 }
 
 fn open(version: &str) {
-    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _folder = FOLDER.lock();
     check(&boot(version, Programs::current()), version);
 }
 
@@ -114,14 +114,14 @@ fn position(version: &str) -> usize {
 }
 
 fn open_and_use(version: &str) {
-    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _folder = FOLDER.lock();
     let lab = boot(version, Programs::current());
     use_stacks(&lab, version, &Programs::current());
 }
 
 fn upgrade(version: &str, commit: &str) {
     let Some(release) = programs_of(commit) else { return };
-    let _folder = FOLDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _folder = FOLDER.lock();
     let new = Programs::current();
     let mut lab = boot(version, release.clone());
     let before = settled_processes(&lab, version);

@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{statvfs, syncfs};
 use serde::{Deserialize, Serialize};
 use skep_archive::remove::remove_tree;
@@ -352,7 +353,7 @@ impl Cache {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // Maps that are changed by single inserts and removals; a key without its record finds nothing.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

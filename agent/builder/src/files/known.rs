@@ -1,9 +1,9 @@
 //! Digests of files that were read before: an unchanged context is not read again.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
 use rustix::fs::Stat;
 
 /// Smaller files are read as fast as they are found.
@@ -48,7 +48,7 @@ impl KnownFiles {
             size: stat.st_size,
             changed: (stat.st_ctime, i64::try_from(stat.st_ctime_nsec).unwrap_or_default()),
         };
-        if let Some(known) = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&version) {
+        if let Some(known) = self.0.lock().get(&version) {
             return Ok(*known);
         }
         let is_final = version.is_final();
@@ -56,7 +56,7 @@ impl KnownFiles {
         if !is_final {
             return Ok(digest);
         }
-        let mut files = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut files = self.0.lock();
         if files.len() >= MAX_FILES {
             // Most are of folders that are gone.
             files.clear();

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use std::{fmt, fs};
 
+use parking_lot::Mutex;
 use skep_proto::text::clip;
 use tokio::time::Instant;
 
@@ -70,7 +70,7 @@ impl DiskUser {
 impl DiskUsers {
     /// The users of the disk that has `dir`. Blocks.
     pub fn of(&self, dir: &Path, folders: impl FnOnce() -> BTreeMap<PathBuf, Kind>) -> Vec<DiskUser> {
-        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.0.lock();
         let (Ok(disk), Ok(found)) = (rustix::fs::statvfs(dir), dir.metadata()) else { return Vec::new() };
         let used =
             [disk.f_blocks.saturating_sub(disk.f_bfree) * disk.f_frsize, disk.f_files.saturating_sub(disk.f_ffree)];

@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use skep_backend::EngineError;
 use skep_io::file;
@@ -117,7 +117,7 @@ impl Networks {
 
     /// All networks. The subnets are those of `bridges`, where the network layer has the bridge.
     pub fn list(&self, bridges: &[Bridge]) -> Vec<LocalNetwork> {
-        let record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        let record = self.record.lock();
         record
             .networks
             .iter()
@@ -152,7 +152,7 @@ impl Networks {
     }
 
     fn update(&self, change: impl FnOnce(&mut Vec<StoredNetwork>)) -> io::Result<()> {
-        let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut record = self.record.lock();
         let mut changed = record.clone();
         change(&mut changed.networks);
         save(&self.path, &changed)?;

@@ -45,7 +45,7 @@ impl Containers {
                     tracing::error!(
                         path = %dir.display(), %error, "a container's record cannot be read; its files are kept"
                     );
-                    self.inner.index.write().expect("nothing panics while it holds the lock").unreadable.push(dir);
+                    self.inner.index.write().unreadable.push(dir);
                 }
             }
         }
@@ -59,7 +59,7 @@ impl Containers {
 
     /// The directories of the containers whose record could not be read at the daemon's start.
     pub fn unreadable(&self) -> Vec<PathBuf> {
-        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let index = self.inner.index.read();
         let mut dirs = index.unreadable.clone();
         // A task creates its container again, with the same id.
         dirs.retain(|dir| index.by_id.values().all(|entry| entry.paths.dir != *dir));
@@ -80,7 +80,7 @@ impl Containers {
     }
 
     fn index(&self, entry: &Arc<Entry>) {
-        let mut index = self.inner.index.write().expect("nothing panics while it holds the lock");
+        let mut index = self.inner.index.write();
         index.by_name.insert(entry.record().config.name, entry.id);
         index.by_id.insert(entry.id, entry.clone());
     }

@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::ContainerConfig;
 use skep_proto::model::history::Origin;
@@ -76,7 +77,7 @@ pub struct Folders {
 
 impl Budget {
     fn kills(&self) -> MutexGuard<'_, VecDeque<(Instant, Kill)>> {
-        self.kills.lock().unwrap_or_else(PoisonError::into_inner)
+        self.kills.lock()
     }
 }
 
@@ -98,7 +99,7 @@ impl Inner {
 
     fn enforce_budget(&self) -> io::Result<()> {
         let Some(reserve) = self.budget.reserve.get() else { return Ok(()) };
-        let _one = self.budget.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = self.budget.writing.lock();
         budget::enforce(&self.cgroups, *reserve)
     }
 }

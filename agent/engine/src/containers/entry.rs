@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use skep_proto::model::engine::{Container, ContainerRestart, ContainerState, ContainerStatus, OverlayDirs};
 use skep_proto::model::{ContainerId, Health, Timestamp};
 use tokio::sync::watch;
@@ -109,32 +110,32 @@ impl Entry {
     }
 
     pub fn record(&self) -> Record {
-        self.record.lock().expect("nothing panics while it holds the lock").clone()
+        self.record.lock().clone()
     }
 
     /// Reads from the record without copying all of it.
     pub fn read<T>(&self, read: impl FnOnce(&Record) -> T) -> T {
-        read(&self.record.lock().expect("nothing panics while it holds the lock"))
+        read(&self.record.lock())
     }
 
     pub fn state(&self) -> ContainerState {
-        self.record.lock().expect("nothing panics while it holds the lock").state.clone()
+        self.record.lock().state.clone()
     }
 
     /// The root file system while the container runs.
     pub fn root(&self) -> Option<Arc<OwnedFd>> {
-        self.root.lock().expect("nothing panics while it holds the lock").clone()
+        self.root.lock().clone()
     }
 
     /// Stores the root file system of a new run. Returns that of the last run, which is unmounted when dropped.
     pub fn replace_root(&self, root: Option<OwnedFd>) -> Option<Arc<OwnedFd>> {
-        std::mem::replace(&mut *self.root.lock().expect("nothing panics while it holds the lock"), root.map(Arc::new))
+        std::mem::replace(&mut *self.root.lock(), root.map(Arc::new))
     }
 
     /// Changes the record, in memory and on disk. A failed write is only logged: the shim and the kernel have the true
     /// state. A change that matters after a boot is flushed in the background.
     pub fn update(&self, change: impl FnOnce(&mut Record)) {
-        let mut record = self.record.lock().expect("nothing panics while it holds the lock");
+        let mut record = self.record.lock();
         let before = record.clone();
         change(&mut record);
         if *record == before {
@@ -150,7 +151,7 @@ impl Entry {
 
     /// Keeps the restart policy from restarting the container.
     pub fn mark_stopped(&self) {
-        let mut record = self.record.lock().expect("nothing panics while it holds the lock");
+        let mut record = self.record.lock();
         // The end of the run writes the record.
         record.was_stopped |= record.state.pid != 0;
         if record.config.restart == ContainerRestart::No {
@@ -213,19 +214,19 @@ impl Entry {
 
     /// Keeps a client's streams until the start.
     pub fn queue_client(&self, client: ClientStreams) {
-        let mut queued_clients = self.queued_clients.lock().expect("nothing panics while it holds the lock");
+        let mut queued_clients = self.queued_clients.lock();
         queued_clients.retain(|other| !other.is_abandoned());
         queued_clients.push(client);
     }
 
     pub fn has_queued_client(&self) -> bool {
-        let queued_clients = self.queued_clients.lock().expect("nothing panics while it holds the lock");
+        let queued_clients = self.queued_clients.lock();
         queued_clients.iter().any(|client| !client.is_abandoned())
     }
 
     /// Streams of clients that attached before the start.
     pub fn take_queued_clients(&self) -> Vec<ClientStreams> {
-        std::mem::take(&mut self.queued_clients.lock().expect("nothing panics while it holds the lock"))
+        std::mem::take(&mut self.queued_clients.lock())
     }
 
     /// The error for operations on a container that was removed while they waited.

@@ -1,8 +1,9 @@
 //! Exec sessions: additional processes in a running container.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rand::RngExt;
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::{ContainerStatus, ExecConfig, ExecState};
@@ -38,7 +39,7 @@ impl Session {
 
     /// Returns `false` if the end was recorded before.
     fn ended(&self, code: i32) -> bool {
-        let mut state = self.state.lock().expect("nothing panics while it holds the lock");
+        let mut state = self.state.lock();
         let is_news = state.exit_code.is_none();
         if is_news {
             state.exit_code = Some(code);
@@ -66,9 +67,9 @@ impl Containers {
 
     /// Ids of the container's sessions that have not ended, oldest first.
     pub fn open_execs(&self, id: ContainerId) -> Vec<String> {
-        let execs = self.inner.execs.lock().expect("nothing panics while it holds the lock");
+        let execs = self.inner.execs.lock();
         let open = |(exec, session): (&String, &Arc<Session>)| {
-            let state = session.state.lock().expect("nothing panics while it holds the lock");
+            let state = session.state.lock();
             state.exit_code.is_none().then(|| (state.order, exec.clone()))
         };
         let open: BTreeMap<u64, String> = execs.iter().filter(|(_, s)| s.container == id).filter_map(open).collect();
@@ -86,9 +87,9 @@ impl Containers {
             return Err(ContainerError::Invalid("No exec command specified".to_owned()));
         }
         let exec = id.exec(rand::rng().random());
-        let mut execs = self.inner.execs.lock().expect("nothing panics while it holds the lock");
-        let order = execs.values().map(|s| s.state.lock().expect("nothing panics while it holds the lock").order).max();
-        let ended = |s: &Arc<Session>| s.state.lock().expect("nothing panics while it holds the lock").clone();
+        let mut execs = self.inner.execs.lock();
+        let order = execs.values().map(|s| s.state.lock().order).max();
+        let ended = |s: &Arc<Session>| s.state.lock().clone();
         if execs.len() >= MAX_SESSIONS {
             let oldest = execs.iter().map(|(id, s)| (ended(s), id)).filter(|(s, _)| s.exit_code.is_some());
             if let Some(oldest) = oldest.min_by_key(|(s, _)| s.order).map(|(_, id)| id.clone()) {
@@ -118,7 +119,7 @@ impl Containers {
         let entry = self.entry(session.container)?;
         running(entry.id, entry.state().status)?;
         {
-            let mut state = session.state.lock().expect("nothing panics while it holds the lock");
+            let mut state = session.state.lock();
             if state.started {
                 return Err(ContainerError::Conflict(format!("Error: Exec command {exec} has already run")));
             }
@@ -154,7 +155,7 @@ impl Containers {
         let Answer::Started(started) = connection.ask(Op::Exec(request)).await.map_err(failed)? else {
             return Err(failed(ShimError::Unexpected));
         };
-        session.state.lock().expect("nothing panics while it holds the lock").pid = started.pid;
+        session.state.lock().pid = started.pid;
         if detach {
             return Ok(None);
         }
@@ -226,7 +227,7 @@ impl Containers {
 
     pub fn exec_inspect(&self, exec: &str) -> Result<ExecState, ContainerError> {
         let session = self.session(exec)?;
-        let state = session.state.lock().expect("nothing panics while it holds the lock").clone();
+        let state = session.state.lock().clone();
         Ok(ExecState {
             id: exec.to_owned(),
             container: session.container,
@@ -238,7 +239,7 @@ impl Containers {
     }
 
     fn session(&self, exec: &str) -> Result<Arc<Session>, ContainerError> {
-        let execs = self.inner.execs.lock().expect("nothing panics while it holds the lock");
+        let execs = self.inner.execs.lock();
         execs.get(exec).cloned().ok_or_else(|| ContainerError::NoSuchExec(exec.to_owned()))
     }
 
@@ -251,17 +252,15 @@ impl Containers {
     /// Marks the sessions of a container that ended: their processes ended with it. Those that were never started are
     /// removed.
     pub(super) fn end_execs(&self, id: ContainerId) {
-        let mut execs = self.inner.execs.lock().expect("nothing panics while it holds the lock");
-        execs.retain(|_, s| {
-            s.container != id || s.state.lock().expect("nothing panics while it holds the lock").started
-        });
+        let mut execs = self.inner.execs.lock();
+        execs.retain(|_, s| s.container != id || s.state.lock().started);
         for (exec, session) in execs.iter().filter(|(_, s)| s.container == id) {
             self.end_session(exec, session, 137);
         }
     }
 
     pub(super) fn remove_execs(&self, id: ContainerId) {
-        let mut execs = self.inner.execs.lock().expect("nothing panics while it holds the lock");
+        let mut execs = self.inner.execs.lock();
         execs.retain(|_, s| s.container != id);
     }
 }

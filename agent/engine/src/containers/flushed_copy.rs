@@ -4,8 +4,9 @@
 //! asked for a change waits for it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 
 use super::Containers;
@@ -34,7 +35,7 @@ impl FlushedCopy {
     /// Writes the pending record, if there is one. A failure is only logged, because a container must be stoppable on a
     /// full disk; the next call tries again. Blocks.
     pub fn write(&self) {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let Some(record) = self.pending().clone() else { return };
         if let Err(error) = record.save_flushed(&self.dir) {
             tracing::error!(container.id = %record.config.id, %error, "flushing the container's record");
@@ -45,13 +46,13 @@ impl FlushedCopy {
 
     /// Drops the pending record, and waits for a write in progress: another container may get the directory. Blocks.
     pub fn cancel(&self) {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         *self.pending() = None;
     }
 
     fn pending(&self) -> MutexGuard<'_, Option<Arc<Record>>> {
         // Changed by single assignments.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 }
 

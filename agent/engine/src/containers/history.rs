@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 use skep_proto::model::history::{Failure, HistoryQuery, LogBatch, Origin, Pattern};
 use tokio::sync::broadcast::error::TryRecvError;
@@ -31,7 +32,7 @@ pub(super) struct RemovedLogs(Mutex<BTreeMap<ContainerId, (LiveLog, oneshot::Sen
 impl RemovedLogs {
     fn all(&self) -> MutexGuard<'_, BTreeMap<ContainerId, (LiveLog, oneshot::Sender<()>)>> {
         // Changed by single inserts and removals.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Lists a log that `step` brings to its path. Nobody sees the list in between.
@@ -136,8 +137,7 @@ impl Containers {
                     |disk: rustix::fs::StatVfs| [disk.f_bavail, disk.f_blocks].map(|n| n.saturating_mul(disk.f_frsize));
                 rustix::fs::statvfs(&root).map(bytes).map_or(0, |[free, whole]| history::shortage(free, whole))
             };
-            let round =
-                blocking(move || archiver.lock().unwrap_or_else(PoisonError::into_inner).round(now, &shortage)).await;
+            let round = blocking(move || archiver.lock().round(now, &shortage)).await;
             if let Some(error) = round.as_ref().err().filter(|_| !was_failing) {
                 tracing::warn!(%error, "cannot archive the logs of tasks");
             }

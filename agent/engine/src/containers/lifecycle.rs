@@ -95,7 +95,7 @@ impl Containers {
     }
 
     fn insert(&self, entry: &Arc<Entry>, name: &str) -> Result<(), ContainerError> {
-        let mut index = self.inner.index.write().expect("nothing panics while it holds the lock");
+        let mut index = self.inner.index.write();
         if let Some(other) = index.by_name.get(name) {
             return Err(ContainerError::Conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{other}\". You have to remove \
@@ -120,7 +120,7 @@ impl Containers {
     }
 
     fn remove_from_index(&self, entry: &Entry) {
-        let mut index = self.inner.index.write().expect("nothing panics while it holds the lock");
+        let mut index = self.inner.index.write();
         index.by_id.remove(&entry.id);
         index.by_name.retain(|_, id| *id != entry.id);
     }
@@ -161,7 +161,7 @@ impl Containers {
     /// [`ContainerError::Conflict`] when the name is taken.
     pub fn rename(&self, id: ContainerId, name: &str) -> Result<(), ContainerError> {
         let entry = self.entry(id)?;
-        let mut index = self.inner.index.write().expect("nothing panics while it holds the lock");
+        let mut index = self.inner.index.write();
         if let Some(other) = index.by_name.get(name) {
             return Err(ContainerError::Conflict(format!(
                 "Conflict. The container name \"/{name}\" is already in use by container \"{other}\". You have to remove \
@@ -294,7 +294,7 @@ impl Containers {
     }
 
     fn note_departure(&self, id: ContainerId, exit_code: i32) {
-        let mut index = self.inner.index.write().expect("nothing panics while it holds the lock");
+        let mut index = self.inner.index.write();
         let expired = index.departed.partition_point(|(_, at, _)| at.elapsed() > REMEMBERED);
         index.departed.drain(..expired);
         index.departed.push_back((id, std::time::Instant::now(), exit_code));
@@ -303,7 +303,7 @@ impl Containers {
     /// The exit code of a container that has just removed itself. Clients such as Ansible wait for a container only
     /// after its start, and count on the time that Docker needs for the removal.
     pub fn exit_code_of_departed(&self, id: ContainerId) -> Option<i32> {
-        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let index = self.inner.index.read();
         index.departed.iter().find(|(other, at, _)| *other == id && at.elapsed() <= REMEMBERED).map(|(.., code)| *code)
     }
 

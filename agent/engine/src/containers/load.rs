@@ -1,9 +1,9 @@
 //! CPU and memory of the node and its containers in the last hour: a point every ten seconds, in memory only.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 use skep_proto::model::history::Origin;
 use skep_proto::model::load::{ContainerLoad, KEPT, LoadPoint, LoadQuery, LoadReport};
@@ -59,7 +59,7 @@ impl Series {
 impl Loads {
     fn points(&self) -> MutexGuard<'_, Points> {
         // A half-made measurement is only a missing point.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -101,7 +101,7 @@ impl Entry {
 
     /// Sends the log to its receiver, if it has one, until the container is removed.
     pub fn forward_log(self: &Arc<Self>) {
-        let mut forwarder = self.forwarder.lock().expect("nothing panics while it holds the lock");
+        let mut forwarder = self.forwarder.lock();
         let record = self.record();
         let Ok(Settings { receiver: Some(receiver), .. }) = record.log_settings() else { return };
         if forwarder.is_some() {
@@ -120,7 +120,7 @@ impl Entry {
 
     /// Waits until the log of a removed container is sent, or given up.
     pub async fn log_forwarded(&self) {
-        let forwarder = self.forwarder.lock().expect("nothing panics while it holds the lock").take();
+        let forwarder = self.forwarder.lock().take();
         if let Some(forwarder) = forwarder {
             // Its panic is in the daemon's log.
             let _ = forwarder.await;

@@ -49,8 +49,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, RwLock};
 use skep_io::thread::blocking;
 use skep_proto::model::container::Driver;
 use skep_proto::model::engine::{Container, ContainerConfig, ImageConfig, NetworkMode, ResolvedMount};
@@ -391,7 +392,7 @@ impl Containers {
     }
 
     pub fn exists(&self, id: ContainerId) -> bool {
-        self.inner.index.read().expect("nothing panics while it holds the lock").by_id.contains_key(&id)
+        self.inner.index.read().by_id.contains_key(&id)
     }
 
     /// Finds a container by id, name, the name of its identity, or unique id prefix, in Docker's order.
@@ -403,7 +404,7 @@ impl Containers {
         if let Ok(id) = reference.parse::<ContainerId>() {
             return self.entry(id).map(|e| e.id);
         }
-        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let index = self.inner.index.read();
         if let Some(id) = index.by_name.get(reference) {
             return Ok(*id);
         }
@@ -411,7 +412,7 @@ impl Containers {
         if let Some(id) = self.with_identity(reference).last() {
             return Ok(*id);
         }
-        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let index = self.inner.index.read();
         let prefix = reference.to_ascii_lowercase();
         let mut found = index.by_id.keys().filter(|id| !prefix.is_empty() && id.to_string().starts_with(&prefix));
         match (found.next(), found.next()) {
@@ -432,12 +433,12 @@ impl Containers {
     }
 
     fn entries(&self) -> Vec<Arc<Entry>> {
-        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let index = self.inner.index.read();
         index.by_id.values().cloned().collect()
     }
 
     fn entry(&self, id: ContainerId) -> Result<Arc<Entry>, ContainerError> {
-        let index = self.inner.index.read().expect("nothing panics while it holds the lock");
+        let index = self.inner.index.read();
         index.by_id.get(&id).cloned().ok_or_else(|| ContainerError::NotFound(id.to_string()))
     }
 

@@ -4,7 +4,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
+
+use parking_lot::Mutex;
 
 use super::Config;
 use crate::runtime::cgroups::Cgroups;
@@ -53,7 +55,7 @@ impl Shims {
     /// The file that `--init` mounts. It is a copy that the node never runs, because a container with CAP_SYS_ADMIN can
     /// make the mount writable. Blocking.
     pub fn init(&self) -> io::Result<PathBuf> {
-        let dir = self.init_dir.lock().unwrap_or_else(PoisonError::into_inner);
+        let dir = self.init_dir.lock();
         let (path, incomplete) = (dir.join("docker-init"), dir.join("incomplete"));
         if !path.exists() {
             fs::create_dir_all(&*dir)?;

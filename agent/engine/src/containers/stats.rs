@@ -1,9 +1,10 @@
 //! Measures containers while somebody watches them: once a second each, for any number of watchers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 use skep_proto::model::engine::NetworkMode;
 use skep_proto::model::stats::{Measured, Measurement};
@@ -37,7 +38,7 @@ pub(super) struct Watched {
 impl Watched {
     fn senders(&self) -> MutexGuard<'_, HashMap<ContainerId, watch::Sender<Reading>>> {
         // Changed by single inserts and removals.
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock()
     }
 }
 

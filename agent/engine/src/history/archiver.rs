@@ -73,7 +73,7 @@ impl Archiver {
         let synced = if released.is_empty() { Ok(()) } else { self.sync() };
         let live = logs.iter().map(|log| log.container).filter(|id| !released.contains(id)).collect::<BTreeSet<_>>();
         self.drained.retain(|id, _| live.contains(id));
-        let mut catalog = super::lock(&self.history.catalog);
+        let mut catalog = self.history.catalog.lock();
         released.iter().for_each(|container| self.logs.release(*container));
         catalog.iter_mut().for_each(|catalog| catalog.archived.retain(|id, _| live.contains(id)));
         drop(catalog);

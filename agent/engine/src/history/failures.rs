@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use skep_proto::model::Timestamp;
 use skep_proto::model::history::{Failure, Failures, HistoryQuery, Pattern, thin};
 
-use super::{History, json_lines, lock, nanos, paths_in};
+use super::{History, json_lines, nanos, paths_in};
 use crate::logs::Files;
 
 /// The last lines of a failure, and the bytes of each.
@@ -49,7 +49,7 @@ impl History {
             return Ok(());
         }
         let path = self.root.join("failures").join(&failure.origin.service_id).with_extension("jsonl");
-        let _lock = lock(&self.failure_files);
+        let _lock = self.failure_files.lock();
         if json_lines::append(&path, failure)? < MAX_FILE as u64 {
             return Ok(());
         }
@@ -82,7 +82,7 @@ impl History {
     pub(super) fn expire_failures(&self, now: Timestamp) -> io::Result<()> {
         let mut kept = Vec::new();
         for path in self.failure_paths()? {
-            let _lock = lock(&self.failure_files);
+            let _lock = self.failure_files.lock();
             let mut failures = read(&path)?;
             let (count, newest) = (failures.len(), failures.last().map(|last| (last.at, last.origin.keep_seconds)));
             let (newest, keep) = newest.unwrap_or_default();

@@ -10,7 +10,7 @@ use skep_proto::model::history::{HistoryQuery, LOAD_STEP_SECONDS, LoadHistory, M
 use skep_proto::model::load::LoadPoint;
 use skep_proto::model::traffic::Counts;
 
-use super::{History, json_lines, lock, number_of, paths_in};
+use super::{History, json_lines, number_of, paths_in};
 
 const DAY: u64 = 86_400;
 const SECOND: u64 = 1_000_000_000;
@@ -60,7 +60,7 @@ impl History {
     /// Adds answers of the gateway to the next measurement. It never waits for the disk.
     pub fn record_requests(&self, key: Key, counts: &Counts) {
         if !self.limits.keep.is_zero() && counts.requests() > 0 {
-            lock(&self.answered).entry(key).or_default().add(counts);
+            self.answered.lock().entry(key).or_default().add(counts);
         }
     }
 
@@ -69,14 +69,14 @@ impl History {
         if self.limits.keep.is_zero() {
             return Ok(());
         }
-        let (at, mut step) = (step_of(now.0 / 1000, LOAD_STEP_SECONDS), lock(&self.step));
+        let (at, mut step) = (step_of(now.0 / 1000, LOAD_STEP_SECONDS), self.step.lock());
         let ended = if step.at == at {
             Vec::new()
         } else {
             std::mem::replace(&mut *step, Step { at, ..Step::default() }).stored()
         };
         step.samples += 1;
-        for (key, counts) in std::mem::take(&mut *lock(&self.answered)) {
+        for (key, counts) in std::mem::take(&mut *self.answered.lock()) {
             step.requests.entry(key).or_default().add(&counts);
         }
         for (origin, point) in points {
@@ -119,7 +119,7 @@ impl History {
                 series.entry(step_of(stored.at, length)).or_default().add(&counts);
             }
         };
-        let current = lock(&self.step).stored();
+        let current = self.step.lock().stored();
         for path in paths_in(&self.root.join("load"))? {
             if number_of(&path).is_some_and(|day| (since / DAY..=until / DAY).contains(&day)) {
                 json_lines::read(&path, &mut take)?;

@@ -20,9 +20,10 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 use skep_proto::model::history::Origin;
 use skep_proto::model::traffic::Counts;
@@ -117,7 +118,7 @@ impl History {
     }
 
     fn with_catalog<T>(&self, logs: &dyn LiveLogs, work: impl FnOnce(&mut Catalog) -> io::Result<T>) -> io::Result<T> {
-        let mut slot = lock(&self.catalog);
+        let mut slot = self.catalog.lock();
         let catalog = match &mut *slot {
             Some(catalog) => catalog,
             empty => {
@@ -127,11 +128,6 @@ impl History {
         };
         work(catalog)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each value changes only after its file has, and by single assignments.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The paths in a folder that may not exist yet, sorted.

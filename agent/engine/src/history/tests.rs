@@ -22,11 +22,11 @@ struct Logs(Mutex<BTreeMap<ContainerId, LiveLog>>);
 
 impl LiveLogs for Logs {
     fn list(&self) -> Vec<LiveLog> {
-        lock(&self.0).values().cloned().collect()
+        self.0.lock().values().cloned().collect()
     }
 
     fn release(&self, container: ContainerId) {
-        let log = lock(&self.0).remove(&container).unwrap();
+        let log = self.0.lock().remove(&container).unwrap();
         fs::remove_dir_all(log.path.parent().unwrap()).unwrap();
     }
 }
@@ -80,11 +80,11 @@ impl Node {
         }
         OpenOptions::new().create(true).append(true).open(&path).unwrap().write_all(text.as_bytes()).unwrap();
         let log = LiveLog { container, origin: origin(service, task), path, max_size: 1, state: LogState::Growing };
-        lock(&self.logs.0).insert(container, log);
+        self.logs.0.lock().insert(container, log);
     }
 
     fn remove(&self, task: u8) {
-        let mut logs = lock(&self.logs.0);
+        let mut logs = self.logs.0.lock();
         let (log, trash) =
             (logs.get_mut(&ContainerId([task; 32])).unwrap(), self.dir.path().join(format!("trash{task}")));
         fs::rename(log.path.parent().unwrap(), &trash).unwrap();

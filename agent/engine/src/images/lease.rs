@@ -5,8 +5,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::digest::Digest;
 use tokio::sync::OwnedMutexGuard;
 
@@ -28,7 +29,7 @@ impl Pins {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Digest, usize>> {
         // Every change is a single step that cannot panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -42,7 +43,7 @@ pub struct Lease {
 impl Lease {
     /// Adds `digest` to the lease.
     pub fn hold(&self, digest: Digest) {
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         if held.insert(digest) {
             *self.pins.lock().entry(digest).or_default() += 1;
         }
@@ -51,7 +52,7 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let held = std::mem::take(self.held.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let held = std::mem::take(self.held.get_mut());
         let mut counts = self.pins.lock();
         for digest in held {
             if let Some(count) = counts.get_mut(&digest) {
@@ -79,7 +80,7 @@ impl<K: Eq + Hash> KeyLocks<K> {
     /// Waits for the lock of `key`. The guard can move into blocking work that outlives a cancelled caller.
     pub async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut locks = self.0.lock();
             match locks.get(&key).and_then(Weak::upgrade) {
                 Some(lock) => lock,
                 None => {

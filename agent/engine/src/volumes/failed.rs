@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
 
 use rustix::io::Errno;
@@ -47,14 +46,14 @@ impl Volumes {
                 io::Error::other(lost.what)
             }
         };
-        self.0.failed.lock().unwrap_or_else(PoisonError::into_inner).push(name.to_owned());
+        self.0.failed.lock().push(name.to_owned());
         Err(FailedDisk { volumes: self.clone(), name: name.to_owned(), error })
     }
 
     /// Afterwards [`check_disk`](Self::check_disk) fails for these volumes for a while.
     pub fn record_disk_error(&self, volumes: &[String], what: &str) {
         let error = DiskError { volumes: volumes.to_vec(), what: what.to_owned(), at: (self.0.clock)() };
-        self.0.disk_errors.lock().unwrap_or_else(PoisonError::into_inner).insert(volumes[0].clone(), error);
+        self.0.disk_errors.lock().insert(volumes[0].clone(), error);
     }
 
     /// Of the last day, also if its volumes have left the node since.
@@ -63,19 +62,19 @@ impl Volumes {
     }
 
     pub fn has_failed(&self, name: &str) -> bool {
-        self.0.failed.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|failed| failed == name)
+        self.0.failed.lock().iter().any(|failed| failed == name)
     }
 
     fn disk_errors(&self, within: Duration) -> Vec<DiskError> {
         let now = (self.0.clock)();
-        let all = self.0.disk_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.disk_errors.lock();
         all.values().filter(|error| now.since(error.at) < within).cloned().collect()
     }
 }
 
 impl Drop for FailedDisk {
     fn drop(&mut self) {
-        let mut failed = self.volumes.0.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.volumes.0.failed.lock();
         if let Some(position) = failed.iter().position(|name| *name == self.name) {
             failed.swap_remove(position);
         }

@@ -40,8 +40,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use skep_io::thread::blocking;
 use skep_proto::model::engine::Volume;
@@ -330,7 +331,7 @@ impl Volumes {
         blocking(move || {
             // Two containers must not both mount it.
             let mounting = inner.mounting(&volume.name);
-            let _one = mounting.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one = mounting.lock();
             if !inner.volumes().contains_key(&volume.name) {
                 return Err(VolumeError::NotFound(volume.name));
             }
@@ -357,7 +358,7 @@ impl Volumes {
         let inner = self.0.clone();
         blocking(move || {
             let mounting = inner.mounting(&volume.name);
-            let _one = mounting.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one = mounting.lock();
             mount::detach(&volume.mountpoint).map_err(|e| storage("unmount", &volume.mountpoint, e))
         })
         .await
@@ -373,13 +374,13 @@ impl std::fmt::Debug for Volumes {
 impl Inner {
     fn volumes(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
         // Changed only by single inserts and removals, so a panic leaves it consistent.
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volumes.lock()
     }
 
     /// The lock under which the volume is mounted and unmounted.
     fn mounting(&self, name: &str) -> Arc<Mutex<()>> {
         // Changed by single inserts and removals.
-        let mut all = self.mounting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.mounting.lock();
         if let Some(lock) = all.get(name).and_then(Weak::upgrade) {
             return lock;
         }

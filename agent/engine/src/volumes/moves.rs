@@ -7,8 +7,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{MutexGuard, PoisonError};
 
+use parking_lot::MutexGuard;
 use skep_proto::model::Labels;
 use skep_proto::model::engine::Volume;
 use skep_proto::model::transfer::MoveProgress;
@@ -146,7 +146,7 @@ impl Volumes {
 impl Inner {
     pub(super) fn seals(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
         // Changed by single inserts and removals.
-        self.seals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seals.lock()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Which volumes were frozen for nearly as long as they may be. It is kept in memory only.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use skep_proto::model::Timestamp;
 
 use super::Volumes;
@@ -40,7 +40,7 @@ impl Volumes {
     }
 
     fn pauses(&self) -> MutexGuard<'_, BTreeMap<String, LongPause>> {
-        self.0.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.pauses.lock()
     }
 }
 

@@ -122,7 +122,7 @@ impl Inner {
 
     pub(super) fn mount_plugged(&self, volume: &Volume) -> Result<PathBuf, VolumeError> {
         let mounting = self.mounting(&volume.name);
-        let _one = mounting.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _one = mounting.lock();
         let record = self.record(&volume.name);
         if let Some(mounted) = mounted(&record) {
             return Ok(mounted.path);
@@ -141,7 +141,7 @@ impl Inner {
 
     pub(super) fn unmount_plugged(&self, volume: &Volume) -> Result<(), VolumeError> {
         let mounting = self.mounting(&volume.name);
-        let _one = mounting.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _one = mounting.lock();
         let record = self.record(&volume.name);
         let Some(mounted) = mounted(&record) else { return Ok(()) };
         Plugin::find(&self.plugins, &volume.driver)?.unmount(&volume.name, &mounted.id)?;

@@ -3,8 +3,9 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -28,8 +29,8 @@ fn serve(directory: &Path, content: PathBuf) -> Arc<Mutex<Vec<String>>> {
             let request: Value = serde_json::from_slice(&body).unwrap();
             let call = head.split(' ').nth(1).unwrap().to_owned();
             let name = request["Name"].as_str().unwrap_or_default().to_owned();
-            seen.lock().unwrap().push(format!("{call} {name}").trim().to_owned());
-            seen.lock().unwrap().extend(request["ID"].as_str().map(|id| format!("id={id}")));
+            seen.lock().push(format!("{call} {name}").trim().to_owned());
+            seen.lock().extend(request["ID"].as_str().map(|id| format!("id={id}")));
             let answer = match call.as_str() {
                 "/VolumeDriver.Capabilities" => json!({"Capabilities": {"Scope": "global"}}),
                 "/VolumeDriver.List" => json!({"Volumes": [{"Name": "theirs"}, {"Name": "../no"}]}),
@@ -70,7 +71,7 @@ async fn a_plugin_makes_mounts_and_removes_its_volumes() {
     volumes.unmount("data").await.unwrap();
     volumes.unmount("data").await.unwrap();
     volumes.remove("data", false, &[]).await.unwrap();
-    let calls = calls.lock().unwrap().clone();
+    let calls = calls.lock().clone();
     let of_data: Vec<&str> = calls.iter().filter_map(|call| call.strip_suffix(" data")).collect();
     let expected = ["Create", "Mount", "Unmount", "Remove"].map(|call| format!("/VolumeDriver.{call}"));
     assert_eq!(of_data, expected);
@@ -100,7 +101,7 @@ async fn nodes_share_the_volumes_of_a_plugin_that_a_file_names() {
         nodes.push(volumes);
     }
     nodes[0].unmount("theirs").await.unwrap();
-    let ids: Vec<String> = calls.lock().unwrap().iter().filter(|call| call.starts_with("id=")).cloned().collect();
+    let ids: Vec<String> = calls.lock().iter().filter(|call| call.starts_with("id=")).cloned().collect();
     assert!(ids[0] != ids[1] && ids[2] == ids[0], "{ids:?}");
     let safe = NewVolume { name: "other".into(), driver: "safe".into(), ..NewVolume::default() };
     assert!(nodes[0].create(safe).await.unwrap_err().to_string().contains("TLSConfig is not supported"));

@@ -2,9 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Mutex;
 
-use crate::lock;
+use parking_lot::Mutex;
 
 const MAX_CONNECTIONS: u32 = 100_000;
 /// From one address, or one /64 of IPv6. Trusted proxies have no limit of their own.
@@ -16,7 +15,7 @@ pub struct Admission(Mutex<(u32, HashMap<IpAddr, u32>)>);
 impl Admission {
     /// If it returns true, [`Self::leave`] must follow.
     pub fn enter(&self, address: IpAddr, is_trusted: bool) -> bool {
-        let (total, clients) = &mut *lock(&self.0);
+        let (total, clients) = &mut *self.0.lock();
         let own = clients.get(&client(address)).copied().unwrap_or(0);
         let has_room = *total < MAX_CONNECTIONS && (is_trusted || own < MAX_OF_CLIENT);
         if has_room {
@@ -27,7 +26,7 @@ impl Admission {
     }
 
     pub fn leave(&self, address: IpAddr) {
-        let (total, clients) = &mut *lock(&self.0);
+        let (total, clients) = &mut *self.0.lock();
         *total -= 1;
         if let Some(own @ 2..) = clients.remove(&client(address)) {
             clients.insert(client(address), own - 1);

@@ -1,19 +1,18 @@
 //! Cloudflare's API, version 4: "List Zones", and "List", "Create", "Update" and "Delete DNS Record".
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use http_body_util::{BodyExt, Limited};
 use hyper::header::{CONTENT_TYPE, RETRY_AFTER};
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skep_backend::way_in::{DnsError, Update, Zone, wildcards};
 
 use self::budget::Budget;
 use super::addresses::{Entry, steps};
 use super::{Change, Record, TTL};
-use crate::lock;
 
 mod budget;
 #[cfg(test)]
@@ -114,14 +113,14 @@ impl<'a> Api<'a> {
         let client = crate::acme::http_client().timeout(TIMEOUT).redirect(reqwest::redirect::Policy::none()).build();
         let api =
             Api { client: client.map_err(|error| DnsError::HttpClient(error.into()))?, shared, token: secret.trim() };
-        let known = lock(&shared.zones).get(zone).cloned();
+        let known = shared.zones.lock().get(zone).cloned();
         if let Some(records) = known {
             return Ok((api, records));
         }
         let zones = api.call(Method::GET, &format!("/zones?name={zone}"), None).await?;
         let unknown = || DnsError::CloudflareNoZone { zone: zone.to_owned() };
         let records = format!("/zones/{}/dns_records", id(&zones[0]).ok_or_else(unknown)?);
-        lock(&shared.zones).insert(zone.to_owned(), records.clone());
+        shared.zones.lock().insert(zone.to_owned(), records.clone());
         Ok((api, records))
     }
 
@@ -138,7 +137,7 @@ impl<'a> Api<'a> {
 
     /// Returns the `result` of the answer.
     async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Value, DnsError> {
-        lock(&self.shared.budget).spend(Instant::now())?;
+        self.shared.budget.lock().spend(Instant::now())?;
         let mut request = self.client.request(method, format!("{}{path}", self.shared.base)).bearer_auth(self.token);
         if let Some(body) = body {
             request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
@@ -152,10 +151,10 @@ impl<'a> Api<'a> {
         }
         if head.status == StatusCode::TOO_MANY_REQUESTS {
             let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            lock(&self.shared.budget).pause(seconds.map(Duration::from_secs), Instant::now());
+            self.shared.budget.lock().pause(seconds.map(Duration::from_secs), Instant::now());
         } else {
             // A zone that was created again, or in the account of another token, has another id.
-            lock(&self.shared.zones).clear();
+            self.shared.zones.lock().clear();
         }
         let why = answer["errors"][0]["message"].as_str().unwrap_or("it names no reason");
         Err(DnsError::CloudflareRefused { status: head.status.to_string(), why: why.to_owned() })

@@ -1,18 +1,18 @@
 //! Basic authentication (RFC 7617) against the users of a secret.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::HeaderValue;
 use md5::{Digest, Md5};
+use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use skep_proto::model::users::{PasswordHash, Users};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::local_response::LocalResponse;
-use crate::lock;
 
 /// Bytes of a name and a password together.
 const MAX_CREDENTIALS: usize = 512;
@@ -40,14 +40,14 @@ impl Passwords {
         let users = self.users.as_ref().ok_or(LocalResponse::Incomplete)?;
         let credentials = header.and_then(decode).ok_or(LocalResponse::Unauthorized)?;
         let remembered = digest(&SHA256, credentials.as_bytes()).as_ref().to_vec();
-        if lock(&self.accepted).contains(&remembered) {
+        if self.accepted.lock().contains(&remembered) {
             return Ok(());
         }
         let result = self.result_for(&remembered);
         if !*result.get_or_try_init(|| verify(users, &credentials)).await? {
             return Err(LocalResponse::Unauthorized);
         }
-        let mut accepted = lock(&self.accepted);
+        let mut accepted = self.accepted.lock();
         if accepted.len() == MAX_REMEMBERED {
             accepted.clear();
         }
@@ -56,7 +56,7 @@ impl Passwords {
     }
 
     fn result_for(&self, credentials: &[u8]) -> Arc<OnceCell<bool>> {
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         pending.retain(|_, result| result.strong_count() > 0);
         let result = pending.get(credentials).and_then(Weak::upgrade).unwrap_or_default();
         pending.insert(credentials.to_vec(), Arc::downgrade(&result));

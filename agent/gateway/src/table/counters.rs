@@ -1,12 +1,10 @@
 //! What has happened on a route since the last report.
 
-use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::traffic::{Counts, RouteUsage, Tally};
 use skep_proto::model::{ServiceId, Timestamp};
-
-use crate::lock;
 
 #[derive(Default)]
 pub struct Counters(Mutex<Values>);
@@ -28,7 +26,7 @@ pub struct Values {
 
 impl Counters {
     pub fn values(&self) -> MutexGuard<'_, Values> {
-        lock(&self.0)
+        self.0.lock()
     }
 
     /// `None` if nothing has happened.

@@ -3,14 +3,12 @@
 //! NTLM and Negotiate sign in the connection instead of the request (RFC 4559 section 6). Another client that got such a
 //! connection would be signed in too. So it stays with its client's connection, and closes with it.
 
-use std::sync::Mutex;
-
 use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
+use parking_lot::Mutex;
 use skep_proto::model::TaskId;
 
 use super::task::{Port, Sender};
-use crate::lock;
 
 const SCHEMES: [&str; 3] = ["NTLM", "Negotiate", "Kerberos"];
 /// A client of HTTP/2 needs one for each request that it has open.
@@ -31,17 +29,17 @@ pub fn is_login(headers: &HeaderMap) -> bool {
 impl Logins {
     /// The tasks to which it has a connection, the newest first.
     pub fn tasks(&self) -> Vec<TaskId> {
-        lock(&self.0).iter().rev().map(|(task, ..)| *task).collect()
+        self.0.lock().iter().rev().map(|(task, ..)| *task).collect()
     }
 
     pub(super) fn take(&self, task: TaskId, port: Port) -> Option<Sender> {
-        let mut idle = lock(&self.0);
+        let mut idle = self.0.lock();
         let at = idle.iter().rposition(|(of, own, _)| (*of, *own) == (task, port))?;
         Some(idle.remove(at).2)
     }
 
     pub(super) fn put(&self, task: TaskId, port: Port, sender: Sender) {
-        let mut idle = lock(&self.0);
+        let mut idle = self.0.lock();
         idle.retain(|(.., other)| !other.is_closed());
         if idle.len() == MAX_CONNECTIONS {
             idle.remove(0);

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::Either;
@@ -12,6 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use skep_proto::model::TaskId;
 use skep_proto::model::route::TaskProtocol;
 use tokio::net::TcpStream;
@@ -20,7 +21,6 @@ use tokio::sync::Notify;
 use super::logins::Logins;
 use super::socket::Socket;
 use crate::connection::{KEEPALIVE, MAX_HEAD, tls};
-use crate::lock;
 use crate::request::body::Upload;
 
 /// Longer than the first retransmission of a SYN, after 1 s (RFC 6298).
@@ -134,7 +134,7 @@ impl Task {
     pub fn set_withdrawn(&self, is_withdrawn: bool) {
         self.withdrawn.store(is_withdrawn, SeqCst);
         if is_withdrawn {
-            lock(&self.pool).idle.clear();
+            self.pool.lock().idle.clear();
         }
     }
 
@@ -143,14 +143,14 @@ impl Task {
     }
 
     pub fn is_usable(&self) -> bool {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.avoid_until.take_if(|until| *until <= Instant::now());
         pool.avoid_until.is_none()
     }
 
     /// Its host has stopped answering, so its idle connections are probably dead too.
     pub fn avoid_silent(&self) {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.idle.clear();
         pool.avoid_until = Some(Instant::now() + AVOID_SILENT);
     }
@@ -174,11 +174,11 @@ impl Task {
     }
 
     pub fn close_idle(&self) {
-        lock(&self.pool).idle.retain(|(_, since, sender)| since.elapsed() < IDLE && !sender.is_closed());
+        self.pool.lock().idle.retain(|(_, since, sender)| since.elapsed() < IDLE && !sender.is_closed());
     }
 
     fn take_idle(&self, port: Port, is_repeatable: bool, now: Instant) -> Option<Sender> {
-        let Pool { idle, keeping, .. } = &mut *lock(&self.pool);
+        let Pool { idle, keeping, .. } = &mut *self.pool.lock();
         let has_stayed_open = |(of, since, sender): &(Port, Instant, Sender)| {
             *of == port && now - *since > KEPT_OPEN && !sender.is_closed()
         };
@@ -201,7 +201,7 @@ impl Task {
     }
 
     fn put_idle(&self, port: Port, sender: Sender) {
-        let Pool { idle, keeping, .. } = &mut *lock(&self.pool);
+        let Pool { idle, keeping, .. } = &mut *self.pool.lock();
         if self.is_withdrawn() || sender.is_closed() {
             return;
         }
@@ -225,7 +225,7 @@ impl Task {
             Ok(Err(_)) => AVOID_REFUSING,
             Err(_) => AVOID_SILENT,
         };
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.idle.retain(|(of, ..)| *of != port);
         pool.avoid_until = Some(Instant::now() + avoid);
         None

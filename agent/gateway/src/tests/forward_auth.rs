@@ -1,12 +1,10 @@
 //! Forward authentication, against a service that answers as Authelia's "Proxy Authorization" guide and oauth2-proxy's
 //! "Endpoints" page describe.
 
-use std::sync::Mutex;
-
 use hyper::HeaderMap;
+use parking_lot::Mutex;
 
 use super::*;
-use crate::lock;
 
 const GUARD: &str = "forward-auth=http://sso/api/authz/forward-auth";
 const SESSION: &str = "Cookie: session=john\r\n";
@@ -18,7 +16,7 @@ async fn start_sso(node: &mut Node, route: &str) -> (tokio::task::JoinHandle<()>
     let asked = Arc::clone(&last);
     let answer = move |request: Request<Incoming>| {
         assert_eq!(request.method(), "GET");
-        lock(&asked).clone_from(request.headers());
+        asked.lock().clone_from(request.headers());
         let response = match (request.uri().path(), request.headers().get("cookie").map(|value| value.as_bytes())) {
             (_, Some(b"session=broken")) => Response::builder().status(500),
             ("/oauth2/auth", Some(b"session=john")) => Response::builder()
@@ -49,7 +47,7 @@ async fn the_service_sees_the_request_as_it_was_routed_and_names_the_user() {
     let answer = send(node.ports[0], format!("{head}Connection: close\r\n\r\nhi")).await;
     assert_has(&answer, "task 1: POST /admin?b=c HTTP/1.1, 2 bytes");
     assert!(answer.contains("> remote-user: john\n") && !answer.contains("x-other"), "{answer}");
-    let asked = lock(&asked);
+    let asked = asked.lock();
     for (name, expected) in [
         ("x-forwarded-method", &["POST"][..]),
         ("x-forwarded-proto", &["http"]),

@@ -1,8 +1,8 @@
 //! Requests to a task whose host stops answering. The kernel's clock is real, and the gateway's is advanced.
 
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::*;
@@ -24,7 +24,7 @@ impl Host {
         let (listener, sockets) = (node.listen(1).await, host.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                sockets.0.lock().unwrap().push(stream.as_fd().try_clone_to_owned().unwrap());
+                sockets.0.lock().push(stream.as_fd().try_clone_to_owned().unwrap());
                 tokio::spawn(async move {
                     let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                     let service = hyper::service::service_fn(|request| echo(1, request));
@@ -39,7 +39,7 @@ impl Host {
         }
         // A host that missed an acknowledgement would repeat its answer, and so not be silent.
         let is_waiting = |socket: &OwnedFd| crate::sys::tcp_counters(socket).unwrap().unacked > 0;
-        while host.0.lock().unwrap().iter().any(is_waiting) {
+        while host.0.lock().iter().any(is_waiting) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         host.set_deaf(true);
@@ -47,7 +47,7 @@ impl Host {
     }
 
     fn set_deaf(&self, is_deaf: bool) {
-        self.0.lock().unwrap().iter().for_each(|socket| set_deaf(socket, is_deaf));
+        self.0.lock().iter().for_each(|socket| set_deaf(socket, is_deaf));
     }
 }
 

@@ -4,9 +4,10 @@ use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Interval for checking whether the file changed.
@@ -36,7 +37,7 @@ impl NodeServers {
 
     /// The servers at the time `now`; empty if the file cannot be read.
     pub fn get(&self, now: Instant) -> Arc<[IpAddr]> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         if seen.checked.is_some_and(|checked| now.duration_since(checked) < RECHECK_INTERVAL) {
             return seen.servers.clone();
         }

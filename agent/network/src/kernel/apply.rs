@@ -14,7 +14,7 @@ use super::conntrack::cleanup::CleanupRequest;
 use super::node::{self, MeshConfig, sysctl};
 use super::sandbox::LiveSandbox;
 use super::state::{Bridge, LastKnownCluster, Record, State};
-use super::{Inner, LiveCell, blocking, lock};
+use super::{Inner, LiveCell, blocking};
 use crate::config::{NodeIdentity, Underlay};
 use crate::error::{NetworkError, Step};
 use crate::netlink::Rtnl;
@@ -180,14 +180,14 @@ impl Inner {
     /// Updates a sandbox once its current operation (create, change or remove) has finished. Other sandboxes, and the
     /// withdrawal of names of removed tasks, do not wait for it.
     fn update_later(self: &Arc<Self>, id: SandboxId, cell: LiveCell) {
-        if !lock(&self.deferred).insert(id.clone()) {
+        if !self.deferred.lock().insert(id.clone()) {
             return;
         }
         let inner = self.clone();
         skep_io::task::spawn(async move {
             let mut live = cell.lock_owned().await;
             // Requests from here on need a newer view than the one read below, so they must register again.
-            lock(&inner.deferred).remove(&id);
+            inner.deferred.lock().remove(&id);
             let served = match live.as_mut() {
                 Some(sandbox) => inner.register_sandbox(&id, sandbox).await,
                 None => Ok(()),
@@ -217,10 +217,10 @@ impl Inner {
     fn update_node(&self, peers: &PeerChange, ports: &plan::ingress::Changed) -> Result<(), NetworkError> {
         let (names, last_known) = (self.config.names(), self.state().last_known.clone());
         last_known.write(&self.config.state_dir.join("node.record"))?;
-        if !peers.is_empty() && !lock(&self.node).update_peers(&names, &self.netns, peers)? {
+        if !peers.is_empty() && !self.node.lock().update_peers(&names, &self.netns, peers)? {
             return self.sync_node();
         }
-        if ports.is_empty() || lock(&self.node).update_rules(&names, &self.netns, ports)? {
+        if ports.is_empty() || self.node.lock().update_rules(&names, &self.netns, ports)? {
             return Ok(());
         }
         self.load_node_rules()
@@ -368,8 +368,8 @@ impl Inner {
     }
 
     pub(super) fn sync_node(&self) -> Result<(), NetworkError> {
-        let _one = lock(&self.local_networks);
-        let mut node = lock(&self.node);
+        let _one = self.local_networks.lock();
+        let mut node = self.node.lock();
         let ipv6 = sysctl::has_ipv6(&self.netns);
         let (index, underlay, facts, bridges, infra) = {
             let mut state = self.state();
@@ -404,7 +404,7 @@ impl Inner {
     }
 
     pub(super) fn load_node_rules(&self) -> Result<(), NetworkError> {
-        let mut node = lock(&self.node);
+        let mut node = self.node.lock();
         // Read under the lock, so that a later caller never loads older rules.
         let facts = self.state().facts(&self.config);
         node.load_rules(&self.netns, facts)
@@ -413,7 +413,7 @@ impl Inner {
     pub(super) fn sync_switches(&self) -> Result<(), NetworkError> {
         let mut result = Ok(());
         for (network, cell) in self.switches.all() {
-            let mut switch = lock(&cell);
+            let mut switch = cell.lock();
             let (view, node) = {
                 let state = self.state();
                 (state.view.clone(), state.identity.node)
@@ -436,7 +436,7 @@ impl Inner {
         let mut result = Ok(());
         for network in networks {
             let Some(cell) = self.switches.get(network) else { continue };
-            let mut switch = lock(&cell);
+            let mut switch = cell.lock();
             let node = self.state().identity.node;
             if let Some(switch) = switch.as_mut() {
                 result = result.and(switch.update_entries(&change, (before, view), node));

@@ -1,9 +1,9 @@
 //! A lock for each sandbox or switch, which exists before the object is created and until it is removed.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use super::lock;
+use parking_lot::Mutex;
 
 /// A lock around an object that may not exist.
 pub trait Cell: Default {
@@ -12,7 +12,7 @@ pub trait Cell: Default {
 
 impl<T> Cell for Mutex<Option<T>> {
     fn is_empty(&mut self) -> bool {
-        lock(self).is_none()
+        self.lock().is_none()
     }
 }
 
@@ -30,18 +30,18 @@ impl<K: Ord + Clone, C: Cell> Cells<K, C> {
     }
 
     pub fn get(&self, key: &K) -> Option<Arc<C>> {
-        lock(&self.0).get(key).cloned()
+        self.0.lock().get(key).cloned()
     }
 
     /// The cell of `key`; a new one is empty.
     pub fn of(&self, key: &K) -> Arc<C> {
-        lock(&self.0).entry(key.clone()).or_default().clone()
+        self.0.lock().entry(key.clone()).or_default().clone()
     }
 
     /// Also forgets the empty cells that nobody uses. That cannot be done when a cell is emptied, because an earlier
     /// list may still refer to it.
     pub fn all(&self) -> Vec<(K, Arc<C>)> {
-        let mut cells = lock(&self.0);
+        let mut cells = self.0.lock();
         cells.retain(|_, cell| !Arc::get_mut(cell).is_some_and(C::is_empty));
         cells.iter().map(|(key, cell)| (key.clone(), cell.clone())).collect()
     }
@@ -56,10 +56,10 @@ mod tests {
         let cells = Cells::<u8, Mutex<Option<()>>>::new(BTreeMap::new());
         let keys = || cells.all().into_iter().map(|(key, _)| key).collect::<Vec<_>>();
         for key in [1, 2] {
-            *lock(&cells.of(&key)) = Some(());
+            *cells.of(&key).lock() = Some(());
         }
         let listed = cells.all();
-        *lock(&cells.of(&1)) = None;
+        *cells.of(&1).lock() = None;
         assert_eq!(keys(), [1, 2]);
         drop(listed);
         assert_eq!(keys(), [2]);

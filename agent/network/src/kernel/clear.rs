@@ -1,7 +1,7 @@
 //! Removes everything that this crate created on the node.
 
+use super::Inner;
 use super::node;
-use super::{Inner, lock};
 use crate::config::Config;
 use crate::error::{NetworkError, Step};
 use crate::record;
@@ -9,12 +9,12 @@ use crate::sys::netns;
 
 impl Inner {
     pub(super) fn clear(&self) -> Result<(), NetworkError> {
-        lock(&self.firewalls).clear(&self.netns, &self.config.names(), &self.own_names());
+        self.firewalls.lock().clear(&self.netns, &self.config.names(), &self.own_names());
         let (bridges, infra) = {
             let mut state = self.state();
             (std::mem::take(&mut state.bridges).into_values(), state.infra)
         };
-        let mut result = lock(&self.node).clear(&self.config, infra, &self.netns);
+        let mut result = self.node.lock().clear(&self.config, infra, &self.netns);
         let shared = std::mem::take(&mut self.state().shared);
         for network in shared.into_values() {
             result = result.and(self.remove_parent(&network));

@@ -10,7 +10,7 @@ use skep_proto::model::node::{CLUSTER_PORT, ENCRYPTED_PORT, PEERS_PORT};
 use skep_proto::model::service::Protocol;
 use skep_proto::model::view::NetworkView;
 
-use super::{Inner, NodeNetwork, blocking, lock};
+use super::{Inner, NodeNetwork, blocking};
 use crate::doctor::{self, Socket};
 use crate::error::{NetworkError, Step};
 use crate::plan::change::Change;
@@ -41,7 +41,7 @@ impl NodeNetwork {
 
     /// Whether a published port waits for a program to release it.
     pub fn has_contested_ports(&self) -> bool {
-        !lock(&self.inner.sockets).spared.is_empty()
+        !self.inner.sockets.lock().spared.is_empty()
     }
 }
 
@@ -55,7 +55,7 @@ impl Inner {
         };
         let contested = self.contested(&view);
         // Without peers, no view of this cluster has arrived yet.
-        if !view.peers.is_empty() && contested != lock(&self.sockets).spared {
+        if !view.peers.is_empty() && contested != self.sockets.lock().spared {
             self.apply_view(full).await?;
         }
         drop(applying);
@@ -63,7 +63,7 @@ impl Inner {
             Protocol::Udp => [self.config.wireguard_port, self.config.vxlan_port, ENCRYPTED_PORT].contains(number),
             Protocol::Tcp | Protocol::Sctp => [CLUSTER_PORT, PEERS_PORT].contains(number),
         };
-        let stable = BTreeSet::from_iter(lock(&self.sockets).listeners.stable().filter(|port| !is_known(port)));
+        let stable = BTreeSet::from_iter(self.sockets.lock().listeners.stable().filter(|port| !is_known(port)));
         let reported = contested.iter().chain(stable.difference(&contested)).take(MAX_REPORTED);
         let reported = reported.filter_map(|port| Some((*port, sockets.get(port)?.clone()))).collect();
         blocking(move || Ok(self.with_programs(&reported))).await
@@ -71,7 +71,7 @@ impl Inner {
 
     /// Looks for the program of a port once, since that reads the descriptors of all processes.
     fn with_programs(&self, sockets: &BTreeMap<Port, Socket>) -> Vec<Listener> {
-        let mut names = std::mem::take(&mut lock(&self.sockets).programs);
+        let mut names = std::mem::take(&mut self.sockets.lock().programs);
         names.retain(|port, _| sockets.contains_key(port));
         if names.len() < sockets.len() {
             let mut found = doctor::programs(&Vec::from_iter(sockets.values().cloned()));
@@ -79,7 +79,7 @@ impl Inner {
                 names.entry(*port).or_insert_with(|| found.remove(&socket.inode).unwrap_or_default().0);
             }
         }
-        lock(&self.sockets).programs.clone_from(&names);
+        self.sockets.lock().programs.clone_from(&names);
         names
             .into_iter()
             .map(|((protocol, port, address), program)| Listener { protocol, port, address, program })
@@ -99,7 +99,7 @@ impl Inner {
         if before != after || after.iter().any(|port| !redirected.contains_key(port)) {
             self.read_sockets(false).await?;
         }
-        let known = lock(&self.sockets);
+        let known = self.sockets.lock();
         Ok(before.iter().chain(&after).any(|port| overlapping(&known.spared, *port).next().is_some())
             || !known.listeners.contested(after.into_iter()).is_empty())
     }
@@ -107,7 +107,7 @@ impl Inner {
     pub(super) fn spare_listeners(&self, ingress: Ingress, view: &NetworkView) -> Ingress {
         let contested = self.contested(view);
         let ingress = spare(ingress, &contested);
-        lock(&self.sockets).spared = contested;
+        self.sockets.lock().spared = contested;
         ingress
     }
 
@@ -116,14 +116,14 @@ impl Inner {
         let is_idle =
             |port: &Port| view.peers.len() == 1 && (port.0, port.1) == (Protocol::Udp, self.config.wireguard_port);
         let published = view.services.keys().flat_map(|id| ingress::ports(view, *id)).map(|(port, _)| port);
-        lock(&self.sockets).listeners.contested(published.filter(|port| !is_idle(port)))
+        self.sockets.lock().listeners.contested(published.filter(|port| !is_idle(port)))
     }
 
     async fn read_sockets(self: &Arc<Self>, is_regular: bool) -> Result<BTreeMap<Port, Socket>, NetworkError> {
         let inner = self.clone();
         let read = move || inner.netns.enter(read_tables).and_then(|read| read).step("read the node's sockets");
         let mut sockets = blocking(read).await?;
-        let mut known = lock(&self.sockets);
+        let mut known = self.sockets.lock();
         sockets.retain(|port, _| port.0 != Protocol::Tcp || !known.gateway_ports.contains(&port.1));
         known.listeners.observe(sockets.keys().copied().collect(), is_regular);
         Ok(sockets)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_proto::model::view::NetworkView;
 
 use super::state::LastKnownCluster;
-use super::{Inner, NodeNetwork, blocking, lock};
+use super::{Inner, NodeNetwork, blocking};
 use crate::config::NodeIdentity;
 use crate::error::{NetworkError, Step};
 use crate::netlink::Rtnl;
@@ -102,7 +102,7 @@ impl Inner {
         result = result.and(self.sync_node());
         let Some(local) = local else { return result };
         for (_, cell) in self.switches.all() {
-            if let Some(switch) = lock(&cell).as_mut() {
+            if let Some(switch) = cell.lock().as_mut() {
                 result = result.and(switch.set_source(local));
             }
         }

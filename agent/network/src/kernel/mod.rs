@@ -23,10 +23,11 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ipnet::IpNet;
+use parking_lot::{Mutex, MutexGuard};
 use skep_io::thread::blocking;
 use skep_proto::model::view::{FULL_MESH, NetworkView};
 use skep_proto::model::{NetworkId, NodeId};
@@ -114,15 +115,15 @@ struct BusyGuard(Arc<Inner>, SandboxId);
 
 impl BusyGuard {
     fn new(inner: &Arc<Inner>, id: &SandboxId) -> Self {
-        *lock(&inner.busy).entry(id.clone()).or_default() += 1;
+        *inner.busy.lock().entry(id.clone()).or_default() += 1;
         Self(inner.clone(), id.clone())
     }
 }
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
-        *lock(&self.0.last_busy) = Some(tokio::time::Instant::now());
-        let mut busy = lock(&self.0.busy);
+        *self.0.last_busy.lock() = Some(tokio::time::Instant::now());
+        let mut busy = self.0.busy.lock();
         if let Some(count) = busy.get_mut(&self.1) {
             *count -= 1;
             if *count == 0 {
@@ -130,11 +131,6 @@ impl Drop for BusyGuard {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics here with a change half made.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl From<tokio::task::JoinError> for NetworkError {
@@ -212,8 +208,8 @@ impl NodeNetwork {
         let inner = self.inner.clone();
         // Fails only if the daemon stops.
         _ = skep_io::task::spawn_blocking(move || {
-            lock(&inner.sockets).gateway_ports.clone_from(&ports);
-            lock(&inner.firewalls).ports = ports;
+            inner.sockets.lock().gateway_ports.clone_from(&ports);
+            inner.firewalls.lock().ports = ports;
             inner.open_firewalls();
         })
         .await;
@@ -411,11 +407,11 @@ impl NodeNetwork {
 
 impl Inner {
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     fn is_busy(&self, id: &SandboxId) -> bool {
-        lock(&self.busy).contains_key(id)
+        self.busy.lock().contains_key(id)
     }
 
     /// Number of the current view; a later view has a higher one.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
-use std::sync::{Arc, Mutex};
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use skep_proto::model::NetworkId;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, watch};
@@ -18,7 +19,7 @@ use super::persisted::PersistedSandbox;
 use super::sandbox::{LiveSandbox, ports_of};
 use super::state::{Bridge, Bridge6, LastKnownCluster, Record, State, netns_path};
 use super::switch::Switch;
-use super::{Inner, LiveCell, MAX_BUSY_SANDBOXES, SwitchCell, lock};
+use super::{Inner, LiveCell, MAX_BUSY_SANDBOXES, SwitchCell};
 use crate::config::{Config, NodeIdentity};
 use crate::error::{NetworkError, Step};
 use crate::netd::NetdClient;
@@ -51,7 +52,7 @@ pub fn recover(
     let mut state = State { records, last_known, infra, ..State::default() };
     state.ipv6 = sysctl::has_ipv6(&node_netns);
     // Unencrypted networks may use other ports: these are filtered before the first view arrives.
-    let ports = switches.values().filter_map(|cell| Some(lock(cell).as_ref()?.path()));
+    let ports = switches.values().filter_map(|cell| Some(cell.lock().as_ref()?.path()));
     state.vxlan_ports = ports.filter(|path| !path.is_encrypted()).map(|path| path.port).collect();
     state.identity = identity;
     let underlay = state.last_known.underlay;

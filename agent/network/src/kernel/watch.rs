@@ -4,10 +4,11 @@
 //! cause notifications, and cost one unnecessary check. Without notifications only a slow periodic check runs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use parking_lot::MutexGuard;
 use skep_proto::model::NetworkId;
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use super::node::{MAIN_TABLE, Node, index_of, sysctl};
 use super::sandbox::{self, LiveSandbox};
 use super::state::{Bridge, Record, netns_path};
 use super::switch::Switch;
-use super::{Inner, LiveCell, blocking, lock};
+use super::{Inner, LiveCell, blocking};
 use crate::error::{NetworkError, Step};
 use crate::netlink::{Link, Requests, Route, Rtnl, Via};
 use crate::spec::{LinkKind, SandboxId, SandboxLink};
@@ -183,7 +184,7 @@ impl Inner {
     async fn wait_for_pause(&self) {
         let limit = Instant::now() + MAX_POSTPONEMENT;
         loop {
-            let last = if lock(&self.busy).is_empty() { *lock(&self.last_busy) } else { Some(Instant::now()) };
+            let last = if self.busy.lock().is_empty() { *self.last_busy.lock() } else { Some(Instant::now()) };
             let Some(until) = last.map(|last| (last + PAUSE).min(limit)).filter(|until| *until > Instant::now()) else {
                 return;
             };
@@ -236,7 +237,7 @@ impl Inner {
         let _one = self.applying.lock().await;
         let mut result = Ok(());
         if changed.node {
-            lock(&self.node).distrust();
+            self.node.lock().distrust();
             let inner = self.clone();
             let synced = blocking(move || {
                 let synced = inner.sync_node();
@@ -268,7 +269,7 @@ impl Inner {
 
     /// Allows the traffic of our links in the host's firewalls.
     pub(super) fn open_firewalls(&self) {
-        lock(&self.firewalls).allow(&self.netns, &self.config.names(), &self.own_names());
+        self.firewalls.lock().allow(&self.netns, &self.config.names(), &self.own_names());
     }
 
     /// `sysctl --system` and udev set the parameters of all links. Those of task links matter only for clients on
@@ -296,7 +297,7 @@ impl Inner {
         let mut result = Ok(());
         for network in changed {
             let cell = self.switches.of(network);
-            let mut slot = lock(&cell);
+            let mut slot = cell.lock();
             let Some(switch) = slot.as_mut() else { continue };
             if let Err(error) = switch.check() {
                 tracing::warn!(%error, network.id = %network, "a switch is broken and is created again");
@@ -370,7 +371,7 @@ impl Inner {
             let is_there = match &link.kind {
                 LinkKind::Overlay(network) => {
                     let cell = self.switches.of(network);
-                    let switch = lock(&cell);
+                    let switch = cell.lock();
                     switch.as_ref().is_some_and(|switch| switch.has(&record.spec.id))
                 }
                 LinkKind::Task => match node_links.get(&names.task_link(record.slot)) {

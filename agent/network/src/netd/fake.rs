@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::{NetdClient, SandboxDns, TunnelOwner};
@@ -59,7 +59,7 @@ impl FakeNetd {
     }
 
     fn locked_tunnels(&self) -> MutexGuard<'_, (Option<Netns>, TunnelOwner)> {
-        self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tunnels.lock()
     }
 
     /// The last zones that it received.
@@ -78,11 +78,11 @@ impl FakeNetd {
     }
 
     fn locked_zones(&self) -> MutexGuard<'_, Option<Zones>> {
-        self.zones.lock().unwrap_or_else(PoisonError::into_inner)
+        self.zones.lock()
     }
 
     fn served(&self) -> MutexGuard<'_, BTreeMap<SandboxId, SandboxDns>> {
-        self.sandboxes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sandboxes.lock()
     }
 }
 

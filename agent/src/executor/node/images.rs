@@ -2,11 +2,11 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
+use parking_lot::Mutex;
 use skep_engine::images::{CollectPolicy, ImagePeers, ImageRef, Images, PullPolicy, SentImage};
 use skep_io::task::boxed;
 use skep_proto::model::container::RegistryAuth;
@@ -37,7 +37,7 @@ impl TagChecks {
             return PullPolicy::IfNotPresent;
         }
         let now = Instant::now();
-        let mut checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checks = self.0.lock();
         checks.retain(|_, at| now.duration_since(*at) < TAG_VALID_FOR);
         if checks.contains_key(image) {
             return PullPolicy::IfNotPresent;
@@ -54,7 +54,7 @@ pub(super) struct Fetches(Mutex<HashMap<String, WeakShared<BoxFuture<'static, ()
 impl Fetches {
     async fn join(&self, image: &str, fetch: impl FnOnce() -> BoxFuture<'static, ()>) {
         let running = {
-            let mut fetches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut fetches = self.0.lock();
             fetches.retain(|_, fetch| fetch.upgrade().is_some_and(|fetch| fetch.peek().is_none()));
             let known = fetches.get(image).and_then(WeakShared::upgrade);
             known.unwrap_or_else(|| {

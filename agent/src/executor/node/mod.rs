@@ -26,10 +26,11 @@ mod writers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::future::try_join_all;
+use parking_lot::{Mutex, MutexGuard};
 use skep_engine::containers::{ContainerFile, Intent};
 use skep_engine::images::{ImagePeers, ImageRef};
 use skep_proto::model::engine::Container;
@@ -143,11 +144,11 @@ impl NodeExecutor {
 
     fn prepared(&self) -> MutexGuard<'_, BTreeMap<TaskId, Prepared>> {
         // Changed by single inserts and removals.
-        self.prepared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.prepared.lock()
     }
 
     fn live_pods(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
-        self.live_pods.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live_pods.lock()
     }
 
     fn prepared_of(&self, unit: &TaskUnit) -> Result<Prepared, ExecutorError> {

@@ -3,8 +3,8 @@
 //! Only this process knows the pauses: after a start of the daemon they begin at the shortest one.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::ContainerId;
 use skep_proto::model::status::ContainerRun;
 use tokio::time::Instant;
@@ -30,7 +30,7 @@ struct Pause {
 
 impl Pauses {
     fn all(&self) -> MutexGuard<'_, HashMap<ContainerId, Pause>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn last_end(&self, id: ContainerId) -> Option<ContainerRun> {

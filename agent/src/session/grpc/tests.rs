@@ -1,10 +1,10 @@
 //! The gRPC transport against a gRPC server, over pipes in memory.
 
 use std::pin::Pin;
-use std::sync::Mutex;
 
 use futures_util::Stream;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use skep_proto::model::session::{AssignmentChange, Assignments, Welcome};
 use skep_proto::model::{NodeDescription, TaskId};
 use skep_rpc::session::dispatcher_server::{Dispatcher, DispatcherServer};
@@ -81,7 +81,7 @@ struct Pipe(Mutex<Option<DuplexStream>>);
 #[async_trait]
 impl Dialer for Pipe {
     async fn dial(&self, _: SocketAddr) -> Result<Channel, Box<dyn std::error::Error + Send + Sync>> {
-        let mut pipe = self.0.lock().unwrap().take();
+        let mut pipe = self.0.lock().take();
         let connector = tower::service_fn(move |_| {
             let pipe = pipe.take().map(TokioIo::new).ok_or(std::io::Error::from(std::io::ErrorKind::ConnectionRefused));
             async move { pipe }

@@ -1,10 +1,10 @@
 //! The simulation runs the mover under faults. These are the rules that it cannot see.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_agent::executor::fake::FakeNode;
 use skep_proto::model::NodeId;
 use skep_proto::model::transfer::VolumeOrders;
@@ -38,7 +38,7 @@ impl VolumeStore for Store {
         self.is_sealed
     }
     async fn download(&self, _: &str, _: u64, _: TransferPeer) -> Result<Box<dyn Download>, TransferError> {
-        let is_reached = !self.passes.lock().unwrap().is_empty();
+        let is_reached = !self.passes.lock().is_empty();
         if is_reached { Ok(Box::new(self.clone())) } else { Err(TransferError::Connection("refused".into())) }
     }
     async fn retire(&self, _: &str, _: u64, _: bool) -> Result<(), TransferError> {
@@ -55,7 +55,7 @@ impl VolumeStore for Store {
 #[async_trait]
 impl Download for Store {
     async fn pass(&mut self) -> Result<(), TransferError> {
-        let seconds = self.passes.lock().unwrap().remove(0);
+        let seconds = self.passes.lock().remove(0);
         sleep(Duration::from_secs(seconds)).await;
         Ok(())
     }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_backend::Engine;
 use skep_engine::volumes::{Shelf, Volumes};
 use skep_mirror::Tracing;
@@ -24,7 +25,7 @@ use super::pace::Scrubs;
 use super::receiver::NodeFollower;
 use super::repository::Workers;
 use super::rounds::Rounds;
-use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, lock, permanent};
+use super::store::{COPY_LIFE, Calls, NodeVolumes, blocking, is_in_use, permanent};
 use super::{contact, damage, follow};
 use crate::TransferError;
 use crate::protection::store::{CopyStore, Follower};
@@ -87,7 +88,7 @@ impl NodeCopies {
     }
 
     pub(super) fn offered_rounds(&self, first: &str, epoch: u64, to: NodeId) -> Option<Arc<Rounds>> {
-        let rounds = lock(&self.offers).get(&epoch).and_then(Weak::upgrade)?;
+        let rounds = self.offers.lock().get(&epoch).and_then(Weak::upgrade)?;
         (rounds.volumes[0] == first && rounds.standby.peer.node == to && !rounds.calls.withdrawn.is_cancelled())
             .then_some(rounds)
     }
@@ -176,7 +177,7 @@ impl CopyStore for NodeCopies {
             scrubs: self.scrubs.clone(),
             calls: Calls::default(),
         });
-        let mut offers = lock(&self.offers);
+        let mut offers = self.offers.lock();
         offers.retain(|_, other| other.strong_count() > 0);
         offers.insert(standby.epoch, Arc::downgrade(&rounds));
         Box::new((rounds.calls.withdrawn.clone().drop_guard(), rounds))

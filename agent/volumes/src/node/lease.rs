@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 
 use async_trait::async_trait;
 use futures_util::future::select_ok;
+use parking_lot::Mutex;
 use skep_agent::session::SessionStatus;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::NodeRole;
@@ -14,7 +14,6 @@ use skep_wire::volumes::Names;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
-use super::store::lock;
 use crate::protection::store::Leader;
 
 pub struct LeaseClient {
@@ -32,7 +31,7 @@ impl LeaseClient {
     fn managers(&self) -> Vec<Channel> {
         let session = self.session.borrow();
         let addresses = session.managers.iter().map(|manager| manager.address).chain(session.manager);
-        let mut channels = lock(&self.channels);
+        let mut channels = self.channels.lock();
         let channel = |address| {
             let known = channels.get(&address).cloned();
             (address, known.unwrap_or_else(|| self.connector.channel(address, Expect::Role(NodeRole::Manager))))

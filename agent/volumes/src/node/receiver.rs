@@ -2,11 +2,12 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 use skep_containers::capture::Cancel;
 use skep_engine::volumes::{Shelf, Volumes};
 use skep_identity::clock::now;
@@ -25,7 +26,7 @@ use super::download::{broken, failure, of_status};
 use super::follow::Note;
 use super::pace::{Pace, Scrubs};
 use super::pipe::{Pipe, QUEUE};
-use super::store::{blocking, lock, permanent};
+use super::store::{blocking, permanent};
 use super::{contact, damage};
 use crate::TransferError;
 use crate::protection::store::Follower;
@@ -81,7 +82,7 @@ impl NodeFollower {
         let labels = offered.into_iter().map(|(name, volume)| (name, volume.labels)).collect();
         let owner = Arc::new(Mutex::new(OwnerScrub::default()));
         let reported = Arc::clone(&owner);
-        let data = answers.inspect_ok(move |answer| lock(&reported).update(answer)).map_ok(|answer| answer.data);
+        let data = answers.inspect_ok(move |answer| reported.lock().update(answer)).map_ok(|answer| answer.data);
         let cancel = Cancel::default();
         let call = CancellationToken::new();
         let wrap = |data| PullRequest { data, ..PullRequest::default() };
@@ -125,7 +126,7 @@ impl Follower for NodeFollower {
     async fn round(&mut self) -> Result<(), TransferError> {
         self.on_thread(|receiver| {
             let result = receiver.round();
-            let difference = lock(&receiver.owner).difference.take();
+            let difference = receiver.owner.lock().difference.take();
             difference.map_or(result, |what| Err(receiver.reject(&what)))
         })
         .await
@@ -152,7 +153,7 @@ impl Receiver {
         self.pipe.write_all(&[0]).map_err(|error| broken(&self.pipe, &error))?;
         // The owner's report precedes its data.
         self.pipe.await_input().map_err(|error| broken(&self.pipe, &error))?;
-        let both = Option::zip(lock(&self.owner).compared_since, self.pace.compared_since);
+        let both = Option::zip(self.owner.lock().compared_since, self.pace.compared_since);
         self.note.verified_at = both.map(|(owner, own)| time_of(owner.min(own)));
         let note = serde_json::to_vec(&self.note).map_err(permanent)?;
         self.standby.receive(&mut self.pipe, &note, &self.progress).map_err(|error| failure(&self.pipe, &error))?;

@@ -1,10 +1,11 @@
 //! This node's volumes, as the agent moves them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_engine::volumes::Shelf;
 use skep_proto::chain;
 use skep_proto::model::NodeId;
@@ -53,7 +54,7 @@ impl Calls {
     /// Ends the call before, so that a node occupies one thread. The token is cancelled when the new call has to end.
     pub fn next(&self) -> CancellationToken {
         let call = self.withdrawn.child_token();
-        std::mem::replace(&mut *lock(&self.call), call.clone()).cancel();
+        std::mem::replace(&mut *self.call.lock(), call.clone()).cancel();
         call
     }
 }
@@ -69,7 +70,7 @@ impl NodeVolumes {
     }
 
     fn offer_of(&self, name: &str, epoch: u64) -> Option<Arc<Offer>> {
-        let offer = lock(&self.offers).get(name).and_then(Weak::upgrade);
+        let offer = self.offers.lock().get(name).and_then(Weak::upgrade);
         offer.filter(|offer| offer.epoch == epoch && !offer.calls.withdrawn.is_cancelled())
     }
 
@@ -104,7 +105,7 @@ impl VolumeStore for NodeVolumes {
         let volume = self.exclusively(name, movable).await?;
         let (sealed, calls) = Default::default();
         let offer = Arc::new(Offer { volume, epoch, to, sealed, calls });
-        let mut offers = lock(&self.offers);
+        let mut offers = self.offers.lock();
         offers.retain(|_, other| other.strong_count() > 0);
         offers.insert(name.to_owned(), Arc::downgrade(&offer));
         Ok(Box::new((offer.calls.withdrawn.clone().drop_guard(), offer)))
@@ -195,9 +196,4 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 pub(super) fn permanent(error: impl std::error::Error + 'static) -> TransferError {
     TransferError::Permanent(chain(&error))
-}
-
-/// The values are changed in single steps, so a panic leaves them consistent.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,9 +1,10 @@
 //! A standby: it fetches rounds and grants leases, until a failover fences it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_io::backoff::Backoff;
 use skep_proto::model::NodeId;
 use skep_proto::model::standby::{LEASE_WAIT, StandbyOrder};
@@ -80,7 +81,7 @@ impl StandbyGrants {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Grantor>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

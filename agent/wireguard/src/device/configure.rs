@@ -2,13 +2,14 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
-use super::shared::{OsEntropy, RemotePeer, Shared, Table, lock};
+use super::shared::{OsEntropy, RemotePeer, Shared, Table};
 use crate::{
     Config, Error, Peer, PublicKey,
     noise::handshake::{Identity, Pair},
@@ -23,7 +24,7 @@ pub type PeerTimes = BTreeMap<PublicKey, Times>;
 
 /// Applies `config`. `saved_times` contains the timestamps of peers that a previous process knew.
 pub fn configure(shared: &Shared, config: Config, saved_times: &PeerTimes) -> Result<(), Error> {
-    let mut before = lock(&shared.config);
+    let mut before = shared.config.lock();
     let old = shared.table.load();
     let same_key = before.as_ref().filter(|old| old.private_key.to_bytes() == config.private_key.to_bytes());
     let identity = match (&old.identity, same_key) {
@@ -49,7 +50,7 @@ pub fn configure(shared: &Shared, config: Config, saved_times: &PeerTimes) -> Re
                 Arc::new(new_remote(shared, &identity, &old, &table, peer, pair, saved_times))
             }
         };
-        table.by_slot.insert(lock(&remote.core).slot(), remote.clone());
+        table.by_slot.insert(remote.core.lock().slot(), remote.clone());
         for net in &peer.allowed_ips {
             table.routes.insert(*net, remote.clone());
         }
@@ -109,9 +110,9 @@ fn keepalive(peer: &Peer) -> Option<Duration> {
 fn update(shared: &Shared, remote: &RemotePeer, was: Option<&Peer>, is: &Peer) {
     // The endpoint learned from received messages is newer than a configuration whose endpoint did not change.
     if is.endpoint.is_some() && was.is_none_or(|was| was.endpoint != is.endpoint) {
-        *lock(&remote.endpoint) = is.endpoint;
+        *remote.endpoint.lock() = is.endpoint;
     }
-    lock(&remote.core).set_persistent(keepalive(is), shared.now());
+    remote.core.lock().set_persistent(keepalive(is), shared.now());
 }
 
 fn new_remote(
@@ -136,7 +137,7 @@ fn new_remote(
     // A peer whose secrets changed keeps its timestamps. Otherwise recorded initiations would be accepted again.
     let same_identity = old.identity.as_ref().is_some_and(|old| Arc::ptr_eq(old, identity));
     let times = match old.by_key.get(&peer.public_key).filter(|_| same_identity) {
-        Some(remote) => lock(&remote.core).times(),
+        Some(remote) => remote.core.lock().times(),
         None => saved_times.get(&peer.public_key).copied().unwrap_or_default(),
     };
     let settings = Settings { identity: identity.clone(), timers: shared.timers.clone(), mtu: shared.mtu as usize };

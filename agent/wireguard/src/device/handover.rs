@@ -7,10 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use super::{
-    configure::PeerTimes,
-    shared::{Shared, lock},
-};
+use super::{configure::PeerTimes, shared::Shared};
 use crate::{Config, Error, Peer, PresharedKey, PrivateKey, PublicKey, peer::Times};
 
 /// First byte of the state. New fields are appended at the end, with a new format number.
@@ -68,7 +65,7 @@ pub struct Restored {
 
 /// Serializes the state of a device.
 pub fn save(shared: &Shared) -> Vec<u8> {
-    let config = lock(&shared.config);
+    let config = shared.config.lock();
     let table = shared.table.load();
     let config = config.as_ref().map(|config| SavedConfig {
         private_key: config.private_key.to_bytes(),
@@ -81,10 +78,10 @@ pub fn save(shared: &Shared) -> Vec<u8> {
                     public_key: peer.public_key.to_bytes(),
                     preshared_key: peer.preshared_key.as_ref().map(PresharedKey::to_bytes),
                     wanted_endpoint: peer.endpoint,
-                    endpoint: remote.and_then(|remote| *lock(&remote.endpoint)),
+                    endpoint: remote.and_then(|remote| *remote.endpoint.lock()),
                     allowed_ips: peer.allowed_ips.clone(),
                     keepalive: peer.keepalive,
-                    times: remote.map(|remote| lock(&remote.core).times()).unwrap_or_default(),
+                    times: remote.map(|remote| remote.core.lock().times()).unwrap_or_default(),
                 }
             })
             .collect(),

@@ -13,7 +13,7 @@ use std::{
 
 use super::{
     send::{send_messages, send_to},
-    shared::{OsEntropy, RemotePeer, Shared, Table, count, lock},
+    shared::{OsEntropy, RemotePeer, Shared, Table, count},
 };
 use crate::{
     PublicKey,
@@ -52,7 +52,7 @@ pub fn queue() -> (SyncSender<HandshakeMessage>, Receiver<HandshakeMessage>) {
 /// Runs until the device is stopped. [`Device`](super::Device) wakes the thread with an empty message.
 pub fn run(shared: &Shared) {
     let mut handler = HandshakeHandler::new(shared);
-    let messages = lock(&shared.handshake_receiver);
+    let messages = shared.handshake_receiver.lock();
     while !shared.is_stopping.load(Ordering::Relaxed) {
         if let Ok(message) = messages.recv() {
             handler.handle(&shared.table.load(), &message.bytes[..message.len], message.from);
@@ -80,7 +80,7 @@ impl<'a> HandshakeHandler<'a> {
         if let Message::Cookie(cookie) = message {
             let remote = table.by_slot.get(&(u32::from_le_bytes(field(bytes, 4)) >> 8));
             let now = self.shared.now();
-            if remote.is_none_or(|remote| lock(&remote.core).on_cookie(cookie, now).is_err()) {
+            if remote.is_none_or(|remote| remote.core.lock().on_cookie(cookie, now).is_err()) {
                 count(&counters.unknown, 1);
             }
             return;
@@ -154,7 +154,7 @@ impl<'a> HandshakeHandler<'a> {
 
     fn on_authentic(&self, remote: &RemotePeer, bytes: usize, from: SocketAddr, out: &Outbox) {
         count(&remote.received, bytes as u64);
-        *lock(&remote.endpoint) = Some(from);
+        *remote.endpoint.lock() = Some(from);
         send_messages(self.shared, remote, out);
     }
 }

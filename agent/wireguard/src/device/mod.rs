@@ -234,7 +234,7 @@ impl Device {
         let table = self.shared.table.load();
         for (key, endpoint) in keys.iter().zip(endpoints) {
             let (Some(remote), Some(endpoint)) = (table.by_key.get(key), endpoint) else { continue };
-            *lock(&remote.endpoint) = Some(*endpoint);
+            *remote.endpoint.lock() = Some(*endpoint);
             let mut out = Outbox::new();
             self.shared.step(remote, |core, env| core.start_handshake_now(env, &mut out));
             send_messages(&self.shared, remote, &out);
@@ -265,10 +265,10 @@ impl Device {
         let (now, wall) = (shared.now(), SystemTime::now());
         let peers = shared.table.load();
         let peers = peers.by_key.values().map(|remote| {
-            let handshake_age = lock(&remote.core).latest_handshake().map(|at| now.saturating_sub(at));
+            let handshake_age = remote.core.lock().latest_handshake().map(|at| now.saturating_sub(at));
             PeerStatus {
                 public_key: remote.public_key,
-                endpoint: *lock(&remote.endpoint),
+                endpoint: *remote.endpoint.lock(),
                 latest_handshake: handshake_age.and_then(|age| wall.checked_sub(age)),
                 handshake_age,
                 received_bytes: remote.received.load(Ordering::Relaxed),

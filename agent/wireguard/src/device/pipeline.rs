@@ -14,12 +14,9 @@
 //! The pipeline is bounded: if all jobs are in use, the reader processes jobs itself, and waits if there are none to
 //! process. No job is dropped.
 
-use std::{
-    collections::VecDeque,
-    sync::{Condvar, Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
-use super::shared::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// The two stages of each job.
 pub trait Stages<J> {
@@ -84,7 +81,7 @@ impl<J> Pipeline<J> {
     /// waits.
     pub fn empty_job(&self, stages: &impl Stages<J>, new: impl FnOnce() -> J) -> J {
         loop {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.slots.len() < self.limit {
                 return state.spare.pop().unwrap_or_else(new);
             }
@@ -98,22 +95,22 @@ impl<J> Pipeline<J> {
 
     /// Waits until there is a free slot or the first job can be finished.
     fn wait(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while state.slots.len() >= self.limit && !state.can_finish() {
             state.is_reader_waiting = true;
-            state = self.has_space.wait(state).unwrap_or_else(PoisonError::into_inner);
+            self.has_space.wait(&mut state);
         }
         state.is_reader_waiting = false;
     }
 
     /// Appends a filled job. It does not wake a worker: see [`Pipeline::wake_worker`].
     pub fn push(&self, job: J) {
-        lock(&self.state).slots.push_back(Slot::Waiting(job));
+        self.state.lock().slots.push_back(Slot::Waiting(job));
     }
 
     /// Wakes a worker if one sleeps and a job is waiting.
     pub fn wake_worker(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.sleeping_workers > state.woken_workers && state.waiting().is_some() {
             state.woken_workers += 1;
             drop(state);
@@ -123,7 +120,7 @@ impl<J> Pipeline<J> {
 
     /// Executes the next possible step. False if there is none for this thread.
     pub fn step(&self, stages: &impl Stages<J>) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.can_finish() {
             state.is_finishing = true;
             drop(state);
@@ -164,10 +161,10 @@ impl<J> Pipeline<J> {
     pub fn run_worker(&self, stages: &impl Stages<J>) {
         while self.is_open() {
             while self.step(stages) {}
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.sleeping_workers += 1;
             while state.woken_workers == 0 && !state.can_finish() && state.waiting().is_none() && !state.is_closed {
-                state = self.work_ready.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.work_ready.wait(&mut state);
             }
             state.sleeping_workers -= 1;
             state.woken_workers = state.woken_workers.saturating_sub(1);
@@ -175,12 +172,12 @@ impl<J> Pipeline<J> {
     }
 
     fn is_open(&self) -> bool {
-        !lock(&self.state).is_closed
+        !self.state.lock().is_closed
     }
 
     /// Stops the workers after their current step. The remaining jobs are left to the reader.
     pub fn close(&self) {
-        lock(&self.state).is_closed = true;
+        self.state.lock().is_closed = true;
         self.work_ready.notify_all();
     }
 }
@@ -205,7 +202,7 @@ struct JobGuard<'a, J> {
 
 impl<J> Drop for JobGuard<'_, J> {
     fn drop(&mut self) {
-        let mut state = lock(&self.pipeline.state);
+        let mut state = self.pipeline.state.lock();
         let at = (self.number - state.first) as usize;
         state.slots[at] = Slot::Done(self.done.take());
         if state.is_reader_waiting && state.can_finish() {
@@ -223,7 +220,7 @@ struct Finishing<'a, J> {
 impl<J> Finishing<'_, J> {
     /// The next job that can be finished, if any. `finished` is the previous one, which can be reused.
     fn next(&mut self, finished: Option<J>) -> Option<Option<J>> {
-        let mut state = lock(&self.pipeline.state);
+        let mut state = self.pipeline.state.lock();
         state.spare.extend(finished);
         if !matches!(state.slots.front(), Some(Slot::Done(_))) {
             // The check of the first slot and the release of the right happen under one lock. Otherwise a thread that
@@ -243,7 +240,7 @@ impl<J> Finishing<'_, J> {
 impl<J> Drop for Finishing<'_, J> {
     fn drop(&mut self) {
         if !self.is_over {
-            lock(&self.pipeline.state).is_finishing = false;
+            self.pipeline.state.lock().is_finishing = false;
         }
     }
 }

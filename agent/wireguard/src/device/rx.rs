@@ -21,7 +21,7 @@ use super::{
     handshakes::HandshakeMessage,
     pipeline::Stages,
     send::send_messages,
-    shared::{RemotePeer, Shared, Table, count, lock},
+    shared::{RemotePeer, Shared, Table, count},
 };
 use crate::{
     gso::{
@@ -192,7 +192,7 @@ impl Reader<'_> {
         if self.current.as_ref().is_none_or(|current| current.index != index) {
             self.finish_session(from);
             self.current = self.table.by_slot.get(&(index >> 8)).and_then(|remote| {
-                let session = lock(&remote.core).session(index, now)?;
+                let session = remote.core.lock().session(index, now)?;
                 Some(CurrentSession {
                     index,
                     remote: remote.clone(),
@@ -240,7 +240,7 @@ impl Reader<'_> {
 fn update_peer(shared: &Shared, activity: &SessionActivity) {
     let remote = &activity.remote;
     count(&remote.received, activity.bytes);
-    *lock(&remote.endpoint) = Some(activity.from);
+    *remote.endpoint.lock() = Some(activity.from);
     let mut out = Outbox::new();
     shared.step(remote, |core, env| core.received(activity.index, activity.packets > 0, env, &mut out));
     send_messages(shared, remote, &out);

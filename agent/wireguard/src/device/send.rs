@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     batch::{Batch, split},
-    shared::{RemotePeer, Shared, count, lock},
+    shared::{RemotePeer, Shared, count},
 };
 use crate::{
     noise::session::Session,
@@ -41,7 +41,7 @@ pub fn send_messages(shared: &Shared, remote: &RemotePeer, out: &Outbox) {
     if out.is_empty() {
         return;
     }
-    let Some(to) = *lock(&remote.endpoint) else {
+    let Some(to) = *remote.endpoint.lock() else {
         count(&shared.counters.send_failed, out.len() as u64);
         return;
     };
@@ -61,7 +61,7 @@ pub fn send_to(shared: &Shared, to: std::net::SocketAddr, message: &[u8]) {
 
 /// Sends an encrypted batch to the current endpoint of the peer.
 pub fn send_batch(shared: &Shared, remote: &RemotePeer, batch: &Batch) {
-    let Some(to) = *lock(&remote.endpoint) else {
+    let Some(to) = *remote.endpoint.lock() else {
         count(&shared.counters.send_failed, batch.len() as u64);
         return;
     };

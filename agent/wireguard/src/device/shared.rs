@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     os::fd::{AsFd as _, BorrowedFd, OwnedFd},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc::{Receiver, SyncSender},
     },
@@ -13,6 +13,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rand::TryRng as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
@@ -104,11 +105,6 @@ pub fn count(counter: &AtomicU64, by: u64) {
     counter.fetch_add(by, Ordering::Relaxed);
 }
 
-/// Locks a mutex even if a previous holder panicked: the threads leave consistent values behind.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl AtomicCounters {
     pub fn read(&self) -> Counters {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -159,7 +155,7 @@ impl Shared {
     /// Calls the protocol of a peer with the current time, and schedules its next event.
     pub fn step<T>(&self, remote: &RemotePeer, step: impl FnOnce(&mut Core, &mut Env<'_>) -> T) -> T {
         let (result, due) = {
-            let mut core = lock(&remote.core);
+            let mut core = remote.core.lock();
             (self.with_env(|env| step(&mut core, env)), core.next_due())
         };
         self.timer_wakeup.announce(due);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     send::send_messages,
-    shared::{Shared, count, lock},
+    shared::{Shared, count},
 };
 use crate::peer::Outbox;
 
@@ -23,7 +23,7 @@ pub fn run(shared: &Shared) {
         for remote in table.by_slot.values() {
             let mut out = Outbox::new();
             let dropped = {
-                let mut core = lock(&remote.core);
+                let mut core = remote.core.lock();
                 shared.with_env(|env| core.tick(env, &mut out));
                 due = [due, core.next_due()].into_iter().flatten().min();
                 core.take_dropped()

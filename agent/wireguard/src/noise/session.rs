@@ -3,13 +3,11 @@
 
 use std::{
     ops::Range,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use ring::aead::{Aad, LessSafeKey};
 
 use super::{
@@ -116,7 +114,7 @@ impl Session {
     }
 
     fn replay(&self) -> MutexGuard<'_, Replay> {
-        self.replay.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replay.lock()
     }
 }
 

@@ -2,13 +2,14 @@
 //! inner network, and must not cause much work.
 
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519::{PublicKey as Point, StaticSecret};
+use parking_lot::Mutex;
 use skep_wireguard::{Counters, PrivateKey, PublicKey, Tuning};
 
 use crate::world::{PORT, Stream, World, echo, eventually, inner, run, short, within};
@@ -40,7 +41,7 @@ impl Attacker {
                 let mut buffer = vec![0; 1 << 16];
                 while !stop.load(Ordering::Relaxed) {
                     let Ok((len, _)) = own.recv_from(&mut buffer) else { continue };
-                    seen.lock().unwrap().push((from, buffer[..len].to_vec()));
+                    seen.lock().push((from, buffer[..len].to_vec()));
                     other.send_to(&buffer[..len], to).unwrap();
                 }
             })
@@ -84,7 +85,7 @@ fn recorded_and_modified_messages_do_not_reach_the_inner_network() {
     let attacker = Attacker::new(&world);
     let (a, b) = (&world.nodes[0].netns, &world.nodes[1].netns);
     echo(a, b, inner(1, false), &[100, 1300, 3000, 100, 1, 500]);
-    let recorded = attacker.seen.lock().unwrap().clone();
+    let recorded = attacker.seen.lock().clone();
     assert!(recorded.iter().any(|(_, message)| message[0] == 1) && recorded.iter().any(|(_, message)| message[0] == 2));
 
     let plain: Vec<u8> = (0..64u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();

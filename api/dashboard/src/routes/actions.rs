@@ -1,7 +1,6 @@
 //! `POST /do`: one action, and back to the page that asked for it.
 
 use std::collections::HashMap;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use axum::Extension;
@@ -80,7 +79,7 @@ fn back(headers: &HeaderMap) -> String {
 impl App {
     /// Keeps the result of an action for the session's next page.
     pub(super) fn keep_note(&self, session: &Session, note: Note) {
-        let mut notes = self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notes = self.shared.notes.lock();
         if notes.len() >= MAX_NOTES {
             notes.clear();
         }
@@ -88,7 +87,7 @@ impl App {
     }
 
     pub(super) fn take_note(&self, session: &Session) -> Option<Note> {
-        self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner).remove(&key(session))
+        self.shared.notes.lock().remove(&key(session))
     }
 }
 

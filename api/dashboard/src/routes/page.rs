@@ -1,6 +1,6 @@
 //! Pages by their path.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Request, State};
@@ -82,7 +82,7 @@ impl App {
     /// The last hour of a service's containers. All readers share it until there are new points.
     async fn loads_of(&self, snapshot: &Snapshot, service: &ServiceOverview) -> Arc<view::ContainerLoads> {
         let (id, now) = (service.service.id, snapshot.made_at);
-        let known = self.shared.loads.lock().unwrap_or_else(PoisonError::into_inner).get(&id).cloned();
+        let known = self.shared.loads.lock().get(&id).cloned();
         if let Some((_, loads)) = known.filter(|(at, _)| now.since(*at) < INTERVAL) {
             return loads;
         }
@@ -91,7 +91,7 @@ impl App {
         let containers: Vec<_> =
             running.filter_map(|task| Some((task.node?, ContainerId::of_task(task.id, 0).to_string()))).collect();
         let loads = Arc::new(self.observer.container_loads(&containers).await.into_iter().collect());
-        let mut known = self.shared.loads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.shared.loads.lock();
         known.retain(|_, (at, _)| now.since(*at) < INTERVAL * 2);
         known.insert(id, (now, Arc::clone(&loads)));
         loads

@@ -1,6 +1,6 @@
 //! `/stacks/NAME`: asks the nodes for a stack's past. `/stacks/NAME/rollback/N`: the plan of a rollback, then its changes.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
@@ -91,7 +91,7 @@ impl App {
         let audience = self.observer.audience();
         let (key, now) = (format!("{audience:?} {stack}?{query}"), (backend.clock)());
         let release = snapshot.overview.releases.get(stack).map(|(meta, _)| meta.version);
-        let shared = || self.shared.pasts.lock().unwrap_or_else(PoisonError::into_inner);
+        let shared = || self.shared.pasts.lock();
         shared().retain(|_, one| now.since(one.at) < REFRESH);
         if let Some(known) = shared().get(&key).filter(|one| one.release == release) {
             return Some(Arc::clone(&known.past));

@@ -1,6 +1,6 @@
 //! `GET /storage`: asks every node, at most every minute.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
@@ -31,7 +31,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const COPIES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The latest answers, and their time.
-pub type Latest = std::sync::Mutex<Option<(Timestamp, Arc<Reports>)>>;
+pub type Latest = parking_lot::Mutex<Option<(Timestamp, Arc<Reports>)>>;
 
 pub async fn show(State(app): State<App>, Extension(session): Extension<Session>, headers: HeaderMap) -> Response {
     let snapshot = match app.observer.snapshot(Duration::from_secs(1)).await {
@@ -55,7 +55,7 @@ pub async fn copies(backend: &Backend) -> Vec<VolumeCopy> {
 }
 
 async fn reports(app: &App, snapshot: &Snapshot) -> Arc<Reports> {
-    let known = app.shared.storage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let known = app.shared.storage.lock().clone();
     if let Some((_, reports)) = known.filter(|(at, _)| snapshot.made_at.since(*at) < FRESH) {
         return reports;
     }
@@ -65,7 +65,7 @@ async fn reports(app: &App, snapshot: &Snapshot) -> Arc<Reports> {
     let asking = nodes.into_iter().map(|(name, id)| async move { (name, ask(backend, id).await) });
     let reports: Reports = futures_util::stream::iter(asking).buffered(PARALLEL).collect().await;
     let reports = Arc::new(reports);
-    *app.shared.storage.lock().unwrap_or_else(PoisonError::into_inner) = Some((snapshot.made_at, reports.clone()));
+    *app.shared.storage.lock() = Some((snapshot.made_at, reports.clone()));
     reports
 }
 

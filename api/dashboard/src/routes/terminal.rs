@@ -2,7 +2,7 @@
 //! through every proxy that does not hold answers back.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use rand::RngExt;
 use serde::Deserialize;
 use skep_backend::engine::{Attached, TerminalSize};
@@ -47,7 +48,7 @@ struct Terminal {
 impl Terminals {
     fn open(&self) -> MutexGuard<'_, HashMap<String, Terminal>> {
         // Changed by single inserts and removals.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

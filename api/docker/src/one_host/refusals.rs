@@ -6,12 +6,13 @@
 //! containers on a new connection.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::state::ClusterState;
 use skep_operations::{Surveys, applied};
 use skep_proto::labels::{OBJECT_LABEL, STACK_LABEL};
@@ -203,6 +204,6 @@ impl Commands {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<String, Command>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

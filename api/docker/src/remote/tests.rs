@@ -1,7 +1,6 @@
 //! The bytes between nodes. The answers are those of released nodes.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use skep_backend::ControlError;
 use skep_proto::model::engine::OutputStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,7 +22,7 @@ impl EngineStreams for Node {
             while !head.ends_with("\r\n\r\n") {
                 head.push(server.read_u8().await.unwrap().into());
             }
-            lines.lock().unwrap().extend(head.lines().next().map(str::to_owned));
+            lines.lock().extend(head.lines().next().map(str::to_owned));
             server.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
             server.shutdown().await.unwrap();
             let _ = server.read_to_end(&mut Vec::new()).await;
@@ -43,7 +42,7 @@ async fn a_node_says_whether_it_has_an_image_or_pulls_it() {
     let image = engines.image(NODE, "web:1", Some("t")).await.unwrap();
     assert_eq!(image.manifest.unwrap().manifest, "{}");
     assert_eq!(image.address, "100.127.192.1:2378".parse().ok());
-    assert_eq!(*lines.lock().unwrap(), ["GET /skep/images/manifest?reference=web%3A1&ticket=t HTTP/1.1"]);
+    assert_eq!(*lines.lock(), ["GET /skep/images/manifest?reference=web%3A1&ticket=t HTTP/1.1"]);
 
     let (engines, _) = node("404 Not Found\r\nx-skep-pulling: true\r\ncontent-length: 0\r\n\r\n");
     let image = engines.image(NODE, "web:1", None).await.unwrap();

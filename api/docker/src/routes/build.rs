@@ -1,7 +1,7 @@
 //! `/build`: the classic builder's API over the node's builder (Engine API, Image, "Build an image").
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
@@ -10,6 +10,7 @@ use axum::{Extension, Router};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self as streams, BoxStream, StreamExt};
 use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use skep_backend::Engine;
 use skep_backend::build::{
@@ -221,7 +222,7 @@ impl Running {
     fn begin(&self, id: &str) -> CancellationToken {
         let token = CancellationToken::new();
         if !id.is_empty() {
-            self.cancelled.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), token.clone());
+            self.cancelled.lock().insert(id.to_owned(), token.clone());
         }
         token
     }
@@ -232,7 +233,7 @@ struct Ended<'a>(&'a Running, &'a str);
 
 impl Drop for Ended<'_> {
     fn drop(&mut self) {
-        self.0.cancelled.lock().unwrap_or_else(PoisonError::into_inner).remove(self.1);
+        self.0.cancelled.lock().remove(self.1);
     }
 }
 
@@ -250,7 +251,7 @@ async fn cancel(
     if query.id.is_empty() {
         return Err(ApiError::bad_request("build ID not provided"));
     }
-    let found = running.cancelled.lock().unwrap_or_else(PoisonError::into_inner).remove(&query.id);
+    let found = running.cancelled.lock().remove(&query.id);
     found.iter().for_each(CancellationToken::cancel);
     Ok(StatusCode::OK)
 }

@@ -1,8 +1,8 @@
 //! The answer of `POST /build`: JSON lines with the texts of the classic builder, which SDKs search.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use base64::Engine as _;
@@ -10,6 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use serde::Serialize;
 use skep_backend::BoxDuplex;
 use skep_backend::build::{BuildClient, BuildError, BuildErrorKind, InstructionProgress, StoredImage};
@@ -182,7 +183,7 @@ impl ClassicClient {
 
     /// The output as text, without the start of a character at its end.
     fn decode(&self, is_error: bool, data: &Bytes) -> String {
-        let mut partial = self.partial.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut partial = self.partial.lock();
         let kept = &mut partial[usize::from(is_error)];
         kept.extend_from_slice(data);
         let complete = match std::str::from_utf8(kept) {

@@ -2,11 +2,12 @@
 //! credentials come from the session; an archive on the client's standard input comes by a request of its own.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::response::Response;
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::build::{BuildError, ClientFiles, Context};
 use skep_buildkit::SessionBuild;
 use tokio::sync::watch;
@@ -94,6 +95,6 @@ impl Uploads {
     }
 
     fn slots(&self) -> MutexGuard<'_, HashMap<String, Slot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{TryStreamExt, stream};
 use http::header::USER_AGENT;
 use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
 use skep_docker_json::types::container::{WaitError, WaitResult};
 use tokio::sync::watch;
 
@@ -123,8 +124,8 @@ impl Deliveries {
         all.remove(at)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<Delivery>> {
-        self.0.lock().expect("nothing panics while it holds the lock")
+    fn lock(&self) -> parking_lot::MutexGuard<'_, VecDeque<Delivery>> {
+        self.0.lock()
     }
 }
 

@@ -10,9 +10,10 @@ pub mod roots;
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_backend::stacks::{Action, Failure, StackPlan, StackPlanner, Step};
 use skep_backend::state::ClusterState;
 use skep_proto::model::{Document, DocumentId, Timestamp, Version};
@@ -95,7 +96,7 @@ impl Collector {
     }
 
     fn graph<'a>(&self, world: &'a World) -> Graph<'a> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let documents = world.0.documents("");
         if known.len() > 2 * documents.len() {
             known.retain(|id, _| world.0.document_with(*id).is_some());

@@ -24,8 +24,9 @@ mod structural;
 mod validate;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use skep_proto::model::{Document, DocumentId, Version};
 
@@ -85,7 +86,7 @@ impl Definitions {
     }
 
     fn lock(&self) -> MutexGuard<'_, Read> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! Computes the changes of a kind once for all its watchers.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::ControlPlane;
 use skep_backend::state::{Changed, ClusterState, Followed, ObjectId};
 use tokio::sync::broadcast;
@@ -76,7 +77,7 @@ impl Feeds {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Feed>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn has_watchers(&self, kind: &Kind) -> bool {

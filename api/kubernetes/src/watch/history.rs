@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::state::ClusterState;
 use tokio::time::Instant;
 
@@ -79,6 +80,6 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -12,10 +12,10 @@ mod services;
 mod webhooks;
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 use async_trait::async_trait;
 use axum::body::Body;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skep_backend::ControlError;
 use skep_backend::stacks::Draft;
@@ -55,7 +55,7 @@ impl Source for Recorder {
     }
 
     fn latest(&self) -> World {
-        self.cluster.lock().expect("no test panics with it").world()
+        self.cluster.lock().world()
     }
 
     fn caller(&self) -> &dyn Caller {
@@ -67,9 +67,9 @@ impl Source for Recorder {
 impl Sink for Recorder {
     async fn write(&self, write: Write) -> Result<(), ControlError> {
         if let Write::Put(document) = &write {
-            self.cluster.lock().expect("no test panics with it").apply(put(document));
+            self.cluster.lock().apply(put(document));
         }
-        self.writes.lock().expect("no test panics with it").push(write);
+        self.writes.lock().push(write);
         Ok(())
     }
 }
@@ -111,7 +111,7 @@ async fn send_as(
     call.account = account;
     let recorder = Recorder { cluster: Mutex::new(cluster.clone()), writes: Mutex::default() };
     let answer = answer(&recorder, &mut call, verb, &target).await;
-    let writes = recorder.writes.into_inner().expect("no test panics with it");
+    let writes = recorder.writes.into_inner();
     assert!(answer.is_ok() || writes.is_empty(), "{method} {uri} is refused after {writes:?}");
     Ok((answer?, writes))
 }

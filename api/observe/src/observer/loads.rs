@@ -1,10 +1,11 @@
 //! The loads of nodes and containers, read from the nodes while somebody looks.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::NodeId;
 use skep_proto::model::load::{INTERVAL, KEPT, LoadPoint, LoadQuery, LoadReport};
 
@@ -49,7 +50,7 @@ struct State {
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     // A half-made change is only a missing reading.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 impl LoadReader {

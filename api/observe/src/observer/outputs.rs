@@ -1,10 +1,11 @@
 //! The last lines of failed tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::engine::LogQuery;
 use skep_proto::model::session::TaskVitals;
 use skep_proto::model::{ContainerId, ServiceId, Task, TaskId};
@@ -38,7 +39,7 @@ struct State {
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     // Changed by single inserts and removals.
-    state.lock().unwrap_or_else(PoisonError::into_inner)
+    state.lock()
 }
 
 impl OutputReader {

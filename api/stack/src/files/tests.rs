@@ -1,6 +1,5 @@
-use std::sync::Mutex;
-
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use serde_json::json;
 use skep_proto::digest::Digest;
 use skep_proto::model::NodeId;
@@ -29,7 +28,7 @@ struct World {
 impl Nodes for World {
     async fn ask(&self, tree: &Tree, ask: &Ask) -> Vec<Result<VolumeAnswer, String>> {
         if let Ask::SetData(is_data) = ask {
-            *self.set_data.lock().unwrap() = Some(*is_data);
+            *self.set_data.lock() = Some(*is_data);
         }
         tree.places.iter().filter(|(_, at)| at == "content/data").map(|_| self.volume.clone()).collect()
     }
@@ -215,13 +214,13 @@ async fn a_conflict_stops_the_plan_before_any_upload_and_has_two_ways_out() {
     assert!(changed.is_empty() && world.uploads().is_empty());
 
     let (_, changed) = world.apply(|request| request.offers.keep = ["./app/data".into()].into()).await;
-    assert_eq!((changed, *world.set_data.lock().unwrap()), (vec!["web".into()], Some(true)));
+    assert_eq!((changed, *world.set_data.lock()), (vec!["web".into()], Some(true)));
     world.volume.as_mut().unwrap().is_data = true;
     assert_eq!(world.apply(|_| {}).await.0.notes, [text::data("./app/data")]);
     assert!(world.asked.iter().all(|(path, _)| path != "./app/data"));
 
     let (_, changed) = world.apply(|request| request.offers.send = ["./app/data".into()].into()).await;
-    assert_eq!((changed, *world.set_data.lock().unwrap()), (vec!["app".into(), "db".into()], Some(false)));
+    assert_eq!((changed, *world.set_data.lock()), (vec!["app".into(), "db".into()], Some(false)));
     assert_eq!(world.files("db").parts[0].overwrite, Some(7));
     world.volume = Ok(VolumeAnswer::default());
     assert_eq!(world.apply(|_| {}).await.1, [""; 0]);

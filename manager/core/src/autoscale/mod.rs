@@ -12,9 +12,10 @@ mod tests;
 mod together;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::autoscale::{self, Autoscale};
 use skep_proto::model::service::Decision;
 use skep_proto::model::{Service, ServiceId, ServiceMode, TaskState, Timestamp};
@@ -52,7 +53,7 @@ pub struct Input<'a> {
 
 impl Reports {
     pub fn measurements(&self) -> MutexGuard<'_, Measurements> {
-        self.measurements.lock().unwrap_or_else(PoisonError::into_inner)
+        self.measurements.lock()
     }
 }
 

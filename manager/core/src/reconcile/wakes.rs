@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Poll, Waker};
+
+use parking_lot::Mutex;
 
 /// The keys, and the one runner that waits for them.
 pub struct Wakes<K>(Mutex<(BTreeSet<K>, Option<Waker>)>);
@@ -16,7 +17,7 @@ impl<K> Default for Wakes<K> {
 
 impl<K: Ord> Wakes<K> {
     pub fn wake(&self, key: K) {
-        let (keys, waker) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (keys, waker) = &mut *self.0.lock();
         keys.insert(key);
         waker.take().into_iter().for_each(Waker::wake);
     }
@@ -25,7 +26,7 @@ impl<K: Ord> Wakes<K> {
     /// Safe.
     pub fn take(&self) -> impl Future<Output = BTreeSet<K>> {
         poll_fn(|context| {
-            let (keys, waker) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let (keys, waker) = &mut *self.0.lock();
             if keys.is_empty() {
                 *waker = Some(context.waker().clone());
                 return Poll::Pending;

@@ -1,8 +1,9 @@
 //! Runs the leader's planners one after the other.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_proto::model::Timestamp;
 
 use super::{MAX_ROUNDS, World};
@@ -67,7 +68,7 @@ impl Runner for Planners {
 impl Planners {
     pub fn new(lease_wait: Arc<Mutex<Duration>>) -> Self {
         let mut planners = Self { all: Vec::new(), next_sweep: Timestamp(0) };
-        start_planners(&mut planners, Arc::new(move |_| *lease_wait.lock().unwrap()), Arc::default());
+        start_planners(&mut planners, Arc::new(move |_| *lease_wait.lock()), Arc::default());
         planners
     }
 
@@ -82,7 +83,7 @@ impl World {
         let state = self.view();
         let allocated = self.allocator.plan_missing(&state);
         assert_eq!(allocated, Allocator::default().plan_missing(&state), "a new leader plans the same");
-        *self.shared_lease_wait.lock().unwrap() = self.lease_wait;
+        *self.shared_lease_wait.lock() = self.lease_wait;
         self.touched.clear();
         let (mut env, mut all) = (Env { now: self.now, rng: &mut self.rng }, Plan::default());
         for planner in self.planners.active(&self.paused) {
@@ -110,7 +111,7 @@ impl World {
     }
 
     pub(super) fn run_due_planners(&mut self) {
-        *self.shared_lease_wait.lock().unwrap() = self.lease_wait;
+        *self.shared_lease_wait.lock() = self.lease_wait;
         if self.now >= self.planners.next_sweep {
             self.planners.next_sweep = self.now.after(SWEEP);
             self.planners.active(&self.paused).for_each(|planner| planner.add_all(&self.state));

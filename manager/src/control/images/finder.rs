@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use rand::seq::{IteratorRandom, SliceRandom};
 use skep_backend::image_transfer::SharedManifest;
 use skep_backend::remote::{NodeImage, RemoteImages};
@@ -111,7 +112,7 @@ impl Finder {
         let architecture = |node: &Node| go_architecture(&node.description.platform.architecture).to_owned();
         let wanted = state.nodes().get(node).map(|node| architecture(node))?;
         let entry = {
-            let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut entries = self.0.lock();
             let is_recent =
                 |entry: &Entry| entry.try_lock().is_ok_and(|asked| asked.as_ref().is_some_and(Asked::is_recent));
             entries.retain(|_, entry| Arc::strong_count(entry) > 1 || is_recent(entry));
@@ -143,7 +144,7 @@ impl Finder {
 
     /// Has the next call ask the nodes again.
     pub fn forget(&self, reference: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|(known, _), _| known != reference);
+        self.0.lock().retain(|(known, _), _| known != reference);
     }
 }
 

@@ -1,8 +1,9 @@
 //! Which images the cluster needs: those of its services, and of the revisions that stacks can return to.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use skep_backend::stacks::StackPlanner;
 use skep_proto::labels::STACK_LABEL;
 use skep_proto::model::document::Kind;
@@ -38,7 +39,7 @@ impl NeededImages {
             (state.configs().values().map(|one| (one.id.0, one.meta.version)), Kind::Release.prefix());
         let releases = state.documents().named_with_prefix(&prefix).map(|one| (one.id.0, one.meta.version));
         let sources = Vec::from_iter(configs.chain(releases));
-        let mut known = self.of_revisions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.of_revisions.lock();
         if known.0 != sources {
             let view = View(state);
             let images = BTreeSet::from_iter(self.planners.iter().flat_map(|planner| planner.kept_images(&view)));

@@ -4,11 +4,9 @@
 //! ([`skep_proto::model::Node::unready`]), for the next one.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use skep_proto::model::{NodeId, TaskId};
-
-use crate::dispatcher::serving::lock;
 
 /// Tasks that accept no new connections, each with the managers that say so.
 #[derive(Debug, Default)]
@@ -17,10 +15,10 @@ pub struct Unready(Mutex<BTreeSet<(TaskId, NodeId)>>);
 impl Unready {
     /// Records what the task's node has reported to `manager`. Returns whether that changed.
     pub fn set(&self, task: TaskId, manager: NodeId, unready: bool) -> bool {
-        if unready { lock(&self.0).insert((task, manager)) } else { lock(&self.0).remove(&(task, manager)) }
+        if unready { self.0.lock().insert((task, manager)) } else { self.0.lock().remove(&(task, manager)) }
     }
 
     pub fn has(&self, task: TaskId) -> bool {
-        lock(&self.0).range((task, NodeId(0))..=(task, NodeId(u128::MAX))).next().is_some()
+        self.0.lock().range((task, NodeId(0))..=(task, NodeId(u128::MAX))).next().is_some()
     }
 }

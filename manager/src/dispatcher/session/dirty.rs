@@ -1,10 +1,11 @@
 //! Which keys a session must send again, and how soon.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::{DocumentId, NetworkId, NodeId, ServiceId};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
@@ -138,7 +139,7 @@ impl DirtyCell {
     }
 
     fn lock(&self) -> MutexGuard<'_, (DirtyKeys, Option<Delay>)> {
-        self.dirty.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dirty.lock()
     }
 }
 

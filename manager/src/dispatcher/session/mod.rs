@@ -34,7 +34,7 @@ use writer::Writer;
 
 use super::nodes::observed;
 use super::nodes::troubles::Refusal;
-use super::serving::{Origin, Registered, Serving, lock, sleep_until_or_never};
+use super::serving::{Origin, Registered, Serving, sleep_until_or_never};
 use super::store_api::NodeChange;
 use super::{Leadership, status};
 pub(super) use skep_core::assignments::derive;
@@ -168,7 +168,7 @@ impl AgentSession {
     }
 
     async fn dismiss(&self, why: Refusal, outbound: &mut dyn Outbound) -> Ended {
-        lock(&self.serving.troubles).refuse(self.peer.node, why, self.address, Instant::now());
+        self.serving.troubles.lock().refuse(self.peer.node, why, self.address, Instant::now());
         let _ = send(&self.serving, outbound, ManagerMessage::Dismissed { reason: why.to_string() }).await;
         Ended::Refused(why)
     }
@@ -190,7 +190,7 @@ impl AgentSession {
         let find = async {
             published.wait_for(|published| *published >= index).await.ok()?;
             loop {
-                let node = lock(&self.serving.router).directory().view.node(self.peer.node);
+                let node = self.serving.router.lock().directory().view.node(self.peer.node);
                 if node.is_some() || published.changed().await.is_err() {
                     return node;
                 }
@@ -222,7 +222,7 @@ impl AgentSession {
                     }
                 }
                 AgentMessage::Applied { sets, busy } => {
-                    lock(&self.serving.router).applied((self.peer.node, self.id), sets, busy);
+                    self.serving.router.lock().applied((self.peer.node, self.id), sets, busy);
                 }
                 AgentMessage::Usage(usage) => self.serving.receive_usage(self.peer.node, usage),
                 AgentMessage::Statuses(reports) => self.receive_statuses(reports, &observe),
@@ -239,7 +239,7 @@ impl AgentSession {
     fn problems(&self, at: Timestamp, detour: Option<Instant>) -> Vec<NodeProblem> {
         let (node, now) = (self.peer.node, Instant::now());
         let mut found = observed::problems(at, self.serving.wall_clock(), self.serving.copy_of(node));
-        let troubles = lock(&self.serving.troubles);
+        let troubles = self.serving.troubles.lock();
         let refused = if node == self.serving.managers.own() { troubles.of_refused(now) } else { Vec::new() };
         found.extend(troubles.of_link(node, detour, now).into_iter().chain(refused).filter_map(NodeProblem::of));
         found
@@ -304,7 +304,7 @@ impl AgentSession {
     /// Removes a WireGuard key that belongs to another node: a node may announce its own key only.
     fn refuse_foreign_key(&self, description: &mut NodeDescription) {
         let Some(announced) = &description.wireguard else { return };
-        let directory = lock(&self.serving.router).directory();
+        let directory = self.serving.router.lock().directory();
         if directory.peers.is_taken(self.peer.node, announced) {
             tracing::warn!(node.id = %self.peer.node, "ignored a WireGuard key that belongs to another node");
             description.wireguard = None;
@@ -378,7 +378,7 @@ impl AgentSession {
 impl AgentSession {
     /// How much longer than for a silent node a task waits for the requests that a gateway has on it.
     fn time_for_requests(&self, task: TaskId) -> Duration {
-        let (view, is_busy) = (self.serving.store.view(), lock(&self.serving.router).is_busy(task));
+        let (view, is_busy) = (self.serving.store.view(), self.serving.router.lock().is_busy(task));
         let service = view.task(task).filter(|_| is_busy).and_then(|task| view.service(task.service?));
         let routes = service.iter().flat_map(|service| service.routes());
         routes.map(|route| route.drain).max().unwrap_or_default().saturating_sub(self.serving.timing.drain)

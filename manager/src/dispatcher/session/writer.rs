@@ -17,7 +17,6 @@ use crate::ca::trust;
 use crate::dispatcher::directory::Directory;
 use crate::dispatcher::nodes::drain::Draining;
 use crate::dispatcher::router::Step;
-use crate::dispatcher::serving::lock;
 use crate::dispatcher::store_api::ClusterView;
 
 /// The sending half of a session: what was sent, and what it is compared with.
@@ -98,7 +97,7 @@ impl<'a> Writer<'a> {
         serving.turns.wait(cell).await;
         self.last_step = Instant::now();
         let Step { directory, dirty, subscriptions, serial } =
-            lock(&serving.router).begin_step(session, cell, &mut self.assignments);
+            serving.router.lock().begin_step(session, cell, &mut self.assignments);
         self.send_changed_nodes(outbound, &directory, &dirty).await?;
         if dirty.cluster || dirty.all {
             let welcome = self.session.welcome(self.welcome.index);
@@ -109,10 +108,10 @@ impl<'a> Writer<'a> {
         }
         let limit = Instant::now() + serving.timing.drain;
         let mut drains = |task, handle| {
-            self.draining.must_wait(task, handle, limit, || lock(&serving.router).wait(task, node, handle))
+            self.draining.must_wait(task, handle, limit, || serving.router.lock().wait(task, node, handle))
         };
         let outgoing = self.assignments.diff(&directory, &dirty, &subscriptions, &mut drains);
-        lock(&serving.router).record_step(session, serial, outgoing.as_ref().map(|outgoing| outgoing.set.index));
+        serving.router.lock().record_step(session, serial, outgoing.as_ref().map(|outgoing| outgoing.set.index));
         let Some(Outgoing { encoded, set }) = outgoing else { return Ok(()) };
         let gone: Vec<TaskId> = set
             .changes
@@ -125,7 +124,7 @@ impl<'a> Writer<'a> {
         send_parts(serving, outbound, into_parts(&set, encoded)).await?;
         while let Some(files) = self.assignments.remaining_files(&*directory.view) {
             // Agents count every set.
-            lock(&serving.router).record_step(session, serial, Some(files.index));
+            serving.router.lock().record_step(session, serial, Some(files.index));
             send(serving, outbound, ManagerMessage::Assignments(files)).await?;
         }
         Ok(())

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_identity::{Connector, Expect};
 use skep_proto::model::{NodeId, NodeRole};
 use skep_rpc::dispatch::relay_client::RelayClient;
@@ -12,7 +13,6 @@ use skep_wire::dispatch as wire;
 use tonic::transport::Channel;
 
 use super::facts::Report;
-use crate::dispatcher::serving::lock;
 use crate::rpc::tunnel::{self, Reach, Tunnel};
 
 const MAX_ANSWER: usize = 64 << 20;
@@ -47,7 +47,7 @@ impl Links {
 
     pub(in crate::dispatcher) fn client(&self, manager: SocketAddr) -> RelayClient<Channel> {
         let connect = || self.connector.channel(manager, Expect::Role(NodeRole::Manager));
-        let channel = lock(&self.channels).entry(manager).or_insert_with(connect).clone();
+        let channel = self.channels.lock().entry(manager).or_insert_with(connect).clone();
         RelayClient::new(channel).max_decoding_message_size(MAX_ANSWER)
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::facts::{Difference, Fact, Facts, ForLeader, Report};
 use super::directory::Directory;
-use super::serving::{Serving, lock};
+use super::serving::Serving;
 
 /// How long changes are collected for a report.
 const COLLECT: Duration = Duration::from_millis(10);
@@ -64,7 +64,7 @@ impl Serving {
 
     /// Whether the node has a session with another manager, and none here.
     pub(super) fn has_moved(&self, node: NodeId) -> bool {
-        !self.has_session(node) && lock(&self.router).others.manager_of(node).is_some()
+        !self.has_session(node) && self.router.lock().others.manager_of(node).is_some()
     }
 
     /// Keeps the facts of all partners up to date.
@@ -97,7 +97,7 @@ impl Serving {
     }
 
     fn receive_report(&self, from: &ManagerPeer, report: Report) {
-        let difference = lock(&self.router).others.receive(from, &report);
+        let difference = self.router.lock().others.receive(from, &report);
         self.apply(from.node, &difference);
         report.for_leader.heard.into_iter().for_each(|node| self.heard_elsewhere(node));
         report.for_leader.usage.into_iter().for_each(|(node, usage)| self.receive_usage(node, usage));
@@ -105,7 +105,7 @@ impl Serving {
 
     /// Its nodes look for another manager.
     fn lose(&self, manager: NodeId) {
-        let difference = lock(&self.router).others.lose(manager);
+        let difference = self.router.lock().others.lose(manager);
         let nodes = Vec::from_iter(difference.removed.iter().filter_map(|fact| match fact {
             Fact::Session(node, _) => Some(*node),
             _ => None,
@@ -129,28 +129,28 @@ impl Serving {
         for fact in &difference.added {
             match *fact {
                 Fact::Unready(_, task) => self.set_unready(&*view, task, manager, true),
-                Fact::Routes(node, _) if lock(&self.router).others.has_session_at(manager, node) => {
+                Fact::Routes(node, _) if self.router.lock().others.has_session_at(manager, node) => {
                     self.hand_over(&*view, node);
                 }
                 _ => {}
             }
         }
-        lock(&self.router).others_changed(difference);
+        self.router.lock().others_changed(difference);
     }
 
     /// The next report for `caller`, which has the one with the number `last`. `None` if the sessions have ended.
     pub(super) async fn report(&self, caller: NodeId, last: u64, leads: bool) -> Option<Report> {
-        let before = lock(&self.sharing).sent.get(&caller).filter(|sent| sent.number == last).cloned();
+        let before = self.sharing.lock().sent.get(&caller).filter(|sent| sent.number == last).cloned();
         let (began, is_complete, before) = (Instant::now(), before.is_none(), before.unwrap_or_default());
         loop {
             self.over.run_until_cancelled(sleep(COLLECT)).await?;
             let (directory, facts) = {
-                let router = lock(&self.router);
+                let router = self.router.lock();
                 (router.directory(), router.facts())
             };
             let (index, mut difference) = (directory.view.index(), Difference::default());
             before.facts.iter().zip(&facts).for_each(|(old, new)| difference.extend(old, new));
-            let mut sharing = lock(&self.sharing);
+            let mut sharing = self.sharing.lock();
             // Only a stop waits for the index.
             let has_news = !difference.is_empty()
                 || (index > before.index && directory.has_draining())
@@ -168,14 +168,14 @@ impl Serving {
     /// which of the two is a copy.
     pub(super) fn better_manager(&self, node: NodeId, instance: u64) -> Option<SocketAddr> {
         let (rival, less_loaded) = {
-            let router = lock(&self.router);
+            let router = self.router.lock();
             (router.others.manager_of_rival(node, instance), router.others.less_loaded(router.sessions()))
         };
         if self.has_session(node) {
             return None;
         }
         rival.or_else(|| {
-            let (to, mut sharing) = (less_loaded?, lock(&self.sharing));
+            let (to, mut sharing) = (less_loaded?, self.sharing.lock());
             let is_recent = sharing.redirected.get(&node).is_some_and(|at| at.elapsed() < REDIRECT_MEMORY);
             (!is_recent).then(|| {
                 sharing.redirected.insert(node, Instant::now());
@@ -185,6 +185,6 @@ impl Serving {
     }
 
     pub(super) fn prune_redirects(&self) {
-        lock(&self.sharing).redirected.retain(|_, at| at.elapsed() < REDIRECT_MEMORY);
+        self.sharing.lock().redirected.retain(|_, at| at.elapsed() < REDIRECT_MEMORY);
     }
 }

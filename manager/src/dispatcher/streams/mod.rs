@@ -8,10 +8,11 @@ pub mod relay;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use rand::TryRng;
 use rand::rngs::SysRng;
 use skep_backend::BoxDuplex;
@@ -21,8 +22,6 @@ use skep_proto::model::NodeId;
 use skep_proto::model::session::OpenStream;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-
-use super::serving::lock;
 
 pub use relay::Relay;
 
@@ -93,7 +92,7 @@ impl Streams {
         let mut nonce = Nonce::default();
         SysRng.try_fill_bytes(&mut nonce).map_err(|_| StreamError::NoRandomness)?;
         let (receiver, stream) = oneshot::channel();
-        lock(&self.pending).insert(nonce, Pending { node, receiver });
+        self.pending.lock().insert(nonce, Pending { node, receiver });
         let _invalidate = InvalidateNonce { streams: self, nonce };
         let manager = *self.own_address.borrow();
         let opened = async {
@@ -106,7 +105,7 @@ impl Streams {
     /// Returns the receiver of the stream that `node` opens with `nonce`; `None` when there is none. A nonce works
     /// once. One that another node presents stays valid for its owner.
     pub(super) fn claim(&self, node: NodeId, nonce: Nonce) -> Option<oneshot::Sender<BoxDuplex>> {
-        let mut pending = lock(&self.pending);
+        let mut pending = self.pending.lock();
         if pending.get(&nonce)?.node != node {
             return None;
         }
@@ -136,6 +135,6 @@ struct InvalidateNonce<'a> {
 
 impl Drop for InvalidateNonce<'_> {
     fn drop(&mut self) {
-        lock(&self.streams.pending).remove(&self.nonce);
+        self.streams.pending.lock().remove(&self.nonce);
     }
 }

@@ -1,9 +1,9 @@
 //! Managers that call each other in memory.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::rpc::tunnel::Reach;
@@ -25,8 +25,8 @@ impl FakeManagers {
     }
 
     async fn reach(&self, manager: SocketAddr) -> Option<Arc<Dispatcher>> {
-        let other = self.1.dispatchers.lock().unwrap().get(&manager).cloned()?;
-        if self.1.cut_off.lock().unwrap().is_some_and(|node| node == self.0 || node == other.managers.own()) {
+        let other = self.1.dispatchers.lock().get(&manager).cloned()?;
+        if self.1.cut_off.lock().is_some_and(|node| node == self.0 || node == other.managers.own()) {
             std::future::pending::<()>().await;
         }
         Some(other)
@@ -51,6 +51,6 @@ impl Managers for FakeManagers {
     }
 
     async fn probe(&self, _: Option<SocketAddr>, index: u16) -> Reach {
-        self.1.reaches.lock().unwrap().get(&index).copied().unwrap_or_default()
+        self.1.reaches.lock().get(&index).copied().unwrap_or_default()
     }
 }

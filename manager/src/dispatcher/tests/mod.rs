@@ -82,12 +82,12 @@ impl World {
     }
 
     fn statuses(&self) -> Vec<Vec<(TaskId, TaskState)>> {
-        let batches = self.store.batches.lock().unwrap();
+        let batches = self.store.batches.lock();
         batches.iter().map(|batch| batch.iter().map(|u| (u.task, u.status.state)).collect()).collect()
     }
 
     fn node_states(&self) -> Vec<(NodeId, NodeState)> {
-        self.store.node_changes.lock().unwrap().iter().map(|change| (change.node, change.state)).collect()
+        self.store.node_changes.lock().iter().map(|change| (change.node, change.state)).collect()
     }
 }
 

@@ -17,7 +17,7 @@ async fn a_node_is_down_after_three_missed_heartbeats_and_heartbeats_need_no_pro
     while agent.next().await.is_some() {}
     assert_eq!(silent.elapsed().as_secs(), 6);
     eventually(|| w.node_states().contains(&(N1, NodeState::Down))).await;
-    assert_eq!(w.store.node_changes.lock().unwrap().last().unwrap().message, "heartbeat failure");
+    assert_eq!(w.store.node_changes.lock().last().unwrap().message, "heartbeat failure");
     // It connects again.
     let mut agent = w.agent(1).await;
     agent.set().await;

@@ -62,7 +62,7 @@ impl Cluster {
             let (others, timing) =
                 (FakeManagers(NodeId(id), net.clone()), Timing { unshared_nodes: 4, ..Timing::default() });
             let world = World::start(store.clone(), leadership, Arc::new(others), timing);
-            net.dispatchers.lock().unwrap().insert(at(number), world.dispatcher.clone());
+            net.dispatchers.lock().insert(at(number), world.dispatcher.clone());
             world
         };
         let managers = (0..3).map(start).collect();
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     async fn kill(&self, manager: usize) {
-        self.net.dispatchers.lock().unwrap().remove(&at(manager));
+        self.net.dispatchers.lock().remove(&at(manager));
         self.managers[manager].stop.cancel();
         sleep(SECOND / 10).await;
     }
@@ -181,7 +181,7 @@ async fn a_follower_that_is_cut_off_ends_its_sessions_before_their_nodes_are_dow
     let (first, _second) = (cluster.worker(1, 1).await, cluster.worker(2, 1).await);
     sleep(60 * SECOND).await;
     let cut = Instant::now();
-    *cluster.net.cut_off.lock().unwrap() = Some(NodeId(102));
+    *cluster.net.cut_off.lock() = Some(NodeId(102));
     eventually(|| !first.has_session()).await;
     assert!(cut.elapsed() <= 5 * SECOND + SECOND / 10);
     assert_eq!(first.seen.borrow().redirect, Some(at(0)));

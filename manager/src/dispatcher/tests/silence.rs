@@ -148,12 +148,12 @@ async fn restored_managers_wait_a_minute_for_a_silent_node() {
 #[tokio::test(start_paused = true)]
 async fn a_task_on_a_lost_node_keeps_its_traffic_while_its_host_answers_or_no_other_serves() {
     let (w, net) = cluster(2).await;
-    net.reaches.lock().unwrap().insert(2, Reach::Host);
+    net.reaches.lock().insert(2, Reach::Host);
     w.run(1, 1);
     w.run(2, 2);
     beat(&w.keyed_agent(1).await, 15).await;
     assert_eq!((w.state(2), w.serving(1).await), (NodeState::Down, vec![1001, 1002]));
-    net.reaches.lock().unwrap().clear();
+    net.reaches.lock().clear();
     beat(&w.keyed_agent(1).await, 5).await;
     assert_eq!(w.serving(1).await, [1001]);
     w.store.change_task(1, |task| task.state = TaskState::Failed);

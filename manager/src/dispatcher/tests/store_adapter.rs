@@ -1,7 +1,6 @@
 //! The dispatcher on the real store, whose log applies entries at once.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use skep_identity::Revoked;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
 
@@ -30,7 +29,7 @@ impl Log {
     }
 
     fn entry(&self, group: Group) -> Outcome {
-        let (replica, index) = &mut *self.replica.lock().unwrap();
+        let (replica, index) = &mut *self.replica.lock();
         *index += 1;
         let entry = Entry { at_ms: 1000 + *index, proposer: NodeId(9), groups: vec![group] };
         let reply = replica.apply(*index, &entry.encode()).unwrap();

@@ -1,10 +1,11 @@
 //! Probes the gateways and writes the DNS records, on the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::way_in::{DnsError, Records, WayInClient, Zone, wildcards};
 use skep_proto::model::dns_provider::DnsProvider;
 use skep_proto::model::document::Kind;
@@ -184,7 +185,7 @@ impl Keeper {
     }
 
     fn pauses(&self) -> MutexGuard<'_, BTreeMap<String, Pause>> {
-        self.pauses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pauses.lock()
     }
 }
 

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -89,7 +90,7 @@ fn apply(names: &mut BTreeMap<String, u64>, change: &NameChange) {
 
 impl Memory {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no one panics while holding the disk")
+        self.inner.lock()
     }
 
     /// Simulates a power failure. Data that was not flushed survives partly, depending on `seed`. Open files become

@@ -20,11 +20,12 @@ mod tests;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use appender::{Appender, Op};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 use recover::State;
 use skep_io::thread::Workers;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -136,7 +137,7 @@ impl LogStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no one panics while holding the log's state")
+        self.state.lock()
     }
 
     async fn send(&self, op: Op) -> io::Result<()> {

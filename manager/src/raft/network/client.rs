@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
@@ -14,6 +14,7 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
+use parking_lot::Mutex;
 use skep_io::thread::Workers;
 use skep_rpc::raft::raft_client::RaftClient;
 use skep_wire::raft as pb;
@@ -118,7 +119,7 @@ fn lacks_entries(request: &AppendEntriesRequest<TypeConfig>, log: &LogStore) -> 
 type Unanswered = Arc<Mutex<VecDeque<Instant>>>;
 
 fn oldest(unanswered: &Unanswered) -> Option<Instant> {
-    unanswered.lock().expect("no one panics while holding the times").front().copied()
+    unanswered.lock().front().copied()
 }
 
 /// The answers on one stream.
@@ -134,7 +135,7 @@ impl Answers {
             let since = oldest(&self.unanswered).unwrap_or_else(Instant::now);
             match tokio::time::timeout_at(since + ANSWER, self.stream.message()).await {
                 Ok(Ok(Some(answer))) => {
-                    self.unanswered.lock().expect("no one panics while holding the times").pop_front();
+                    self.unanswered.lock().pop_front();
                     return Some(wire::appended_in(answer).map_err(|status| refused(&status)));
                 }
                 Ok(Ok(None)) => return None,
@@ -186,7 +187,7 @@ impl NetStreamAppend<TypeConfig> for Link {
                     // The end of the stream makes openraft check what this follower needs, and send a snapshot.
                     return std::future::ready(None);
                 }
-                sent.lock().expect("no one panics while holding the times").push_back(Instant::now());
+                sent.lock().push_back(Instant::now());
                 std::future::ready(Some(wire::append_out(request)))
             });
             // The time limit applies to the start of the stream. The stream itself stays open as long as the leader
@@ -264,7 +265,7 @@ fn parts(
                 }
                 Err(error) => {
                     // The stream ends without a last chunk, so the receiver drops the incomplete snapshot.
-                    *failure.lock().expect("no one panics while holding the failure") = Some(error);
+                    *failure.lock() = Some(error);
                     None
                 }
             }
@@ -295,7 +296,7 @@ impl NetSnapshot<TypeConfig> for Link {
             closed = cancel => return Err(closed.into()),
             sent = send => sent,
         };
-        if let Some(error) = failure.lock().expect("no one panics while holding the failure").take() {
+        if let Some(error) = failure.lock().take() {
             return Err(unreadable(error));
         }
         let vote = wire::vote_in(sent?.vote).map_err(|status| refused(&status))?;

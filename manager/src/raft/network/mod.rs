@@ -7,10 +7,11 @@ mod server;
 mod wire;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_proto::model::version::{CLUSTER_VERSION, Outdated};
 use skep_rpc::raft::raft_client::RaftClient;
 use tokio::time::Instant;
@@ -94,15 +95,15 @@ impl Links {
     }
 
     pub(super) fn rivalry(&self) -> MutexGuard<'_, Rivalry> {
-        self.rivalry.lock().expect("no one panics while holding the rivalry")
+        self.rivalry.lock()
     }
 
     fn record_answer(&self, id: RaftId) {
-        self.answered.lock().expect("no one panics while holding the times").insert(id, Instant::now());
+        self.answered.lock().insert(id, Instant::now());
     }
 
     pub(crate) fn has_answered(&self, id: RaftId, within: Duration) -> bool {
-        let answered = self.answered.lock().expect("no one panics while holding the times");
+        let answered = self.answered.lock();
         answered.get(&id).is_some_and(|at| at.elapsed() < within)
     }
 
@@ -119,16 +120,16 @@ impl Links {
     /// Updates the members' addresses from the latest membership.
     pub(crate) fn learn<'a>(&self, members: impl Iterator<Item = (&'a RaftId, &'a Peer)>) {
         let members: HashMap<RaftId, Peer> = members.map(|(id, peer)| (*id, peer.clone())).collect();
-        self.open.lock().expect("no one panics while holding the links").retain(|id, _| members.contains_key(id));
-        *self.moved.lock().expect("no one panics while holding the addresses") = members;
+        self.open.lock().retain(|id, _| members.contains_key(id));
+        *self.moved.lock() = members;
     }
 
     /// A client for the manager `id`, on an open channel if there is one. `peer` is used if the membership does not
     /// contain the manager.
     pub(crate) fn client(&self, id: RaftId, peer: &Peer) -> Result<RaftClient<Channel>, ConnectError> {
-        let now = self.moved.lock().expect("no one panics while holding the addresses").get(&id).cloned();
+        let now = self.moved.lock().get(&id).cloned();
         let peer = now.as_ref().unwrap_or(peer);
-        let mut open = self.open.lock().expect("no one panics while holding the links");
+        let mut open = self.open.lock();
         let channel = match open.get(&id) {
             Some((known, channel)) if known == peer => channel.clone(),
             _ => {

@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_ok};
+use parking_lot::{Mutex, MutexGuard};
 use skep_identity::{Connector, Dialer, Stream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -107,7 +108,7 @@ impl Detours {
     }
 
     fn refusing(&self) -> MutexGuard<'_, HashMap<SocketAddr, Instant>> {
-        self.refusing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refusing.lock()
     }
 }
 

@@ -2,10 +2,11 @@
 //! otherwise sound, so the cluster converges before each.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -16,8 +17,8 @@ use turmoil::Sim;
 
 use super::{Faults, draw_duration};
 use crate::invariants::acknowledged::Writes;
+use crate::machine::Machine;
 use crate::machine::disk::Image;
-use crate::machine::{Machine, lock};
 use crate::situation::Situation;
 use crate::trace;
 use crate::work::nodes;
@@ -53,18 +54,18 @@ pub struct Aftermath {
 
 impl Saved {
     pub fn of(world: &World) -> anyhow::Result<Self> {
-        let image = |machine: &Machine| Ok((machine.name.clone(), lock(&machine.disk).image()?));
+        let image = |machine: &Machine| Ok((machine.name.clone(), machine.disk.lock().image()?));
         let images = world.members().map(|(machine, _)| image(machine)).collect::<anyhow::Result<_>>()?;
-        let saved = Self { images, backup: Arc::default(), writes: lock(&world.ledger).writes.clone() };
+        let saved = Self { images, backup: Arc::default(), writes: world.ledger.lock().writes.clone() };
         let backup = Arc::clone(&saved.backup);
         world.leader().context("there is no leader")?.serve(|swarm| async move {
-            *lock(&backup) = async { swarm.control()?.backup().await }.await.ok();
+            *backup.lock() = async { swarm.control()?.backup().await }.await.ok();
         });
         Ok(saved)
     }
 
     pub fn is_complete(&self) -> bool {
-        lock(&self.backup).is_some()
+        self.backup.lock().is_some()
     }
 }
 
@@ -96,20 +97,20 @@ impl Accident {
             Self::OldDisk => {
                 let duration = draw_duration(rng);
                 faults.strike(sim, world, rng, duration).power_off(&machine)?;
-                lock(&machine.disk).restore(&saved.images[&machine.name])?;
+                machine.disk.lock().restore(&saved.images[&machine.name])?;
                 machine.containers.lose_all();
                 world.restored.insert(machine.name.clone());
             }
             Self::Clone => {
-                lock(&world.copy.disk).restore(&saved.images[&machine.name])?;
+                world.copy.disk.lock().restore(&saved.images[&machine.name])?;
                 world.copy.start(sim)?;
             }
             Self::Restore | Self::LostQuorum => {
                 for lost in managers.iter().filter(|other| self == Self::Restore || other.name != machine.name) {
                     lost.power_off(sim, 0)?;
-                    lock(&lost.disk).restore(&Image::new())?;
+                    lost.disk.lock().restore(&Image::new())?;
                     lost.containers.lose_all();
-                    lock(&world.ledger).left.insert(lost.name.clone());
+                    world.ledger.lock().left.insert(lost.name.clone());
                 }
                 world.trouble_all(Duration::MAX / 2);
             }
@@ -127,7 +128,7 @@ impl Aftermath {
             Accident::Clone => return Ok(world.copy.power_off(sim, 0).map(|()| false)?),
             Accident::LostQuorum => nodes::init(&machine, true),
             Accident::Restore => {
-                let backup = lock(&saved.backup).clone().context("there is no backup")?;
+                let backup = saved.backup.lock().clone().context("there is no backup")?;
                 let target =
                     Target { root: machine.name.clone().into(), advertise: (machine.address, CLUSTER_PORT).into() };
                 machine.start_after(sim, async move {
@@ -140,7 +141,7 @@ impl Aftermath {
         }
         trace::note(format_args!("the operator recovers the cluster on {}", machine.name));
         world.machines.iter().try_for_each(|machine| machine.start(sim))?;
-        lock(&world.ledger).rewind(&saved.writes);
+        world.ledger.lock().rewind(&saved.writes);
         Ok(true)
     }
 }

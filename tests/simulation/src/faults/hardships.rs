@@ -13,8 +13,8 @@ use skep_proto::model::node::CLUSTER_PORT;
 use turmoil::Sim;
 
 use super::{Faults, Sequel};
+use crate::machine::Machine;
 use crate::machine::process::Pace;
-use crate::machine::{Machine, lock};
 use crate::world::World;
 use crate::{sys, trace};
 
@@ -172,7 +172,7 @@ impl Faults {
 impl super::Strike<'_, '_> {
     fn slow_down(&mut self, machine: &Arc<Machine>, flush: Duration) {
         trace::note(format_args!("  a flush of {} takes {flush:.1?}", machine.name));
-        lock(&machine.condition).fastest_flush = flush;
+        machine.condition.lock().fastest_flush = flush;
         self.affect(machine, Sequel::Disk);
     }
 

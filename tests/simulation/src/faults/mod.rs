@@ -18,10 +18,10 @@ use skep_proto::model::version::CLUSTER_VERSION;
 use strike::Strike;
 use turmoil::Sim;
 
+use crate::machine::Machine;
 use crate::machine::clock::WallClock;
 use crate::machine::disk::Stall;
 use crate::machine::process::Pace;
-use crate::machine::{Machine, lock};
 use crate::situation::Situation;
 use crate::work::nodes;
 use crate::world::World;
@@ -135,7 +135,7 @@ impl Faults {
             Fault::Pause => strike.set_pace(&one, Pace::Paused),
             Fault::Suspension => strike.set_pace(&one, Pace::Suspended),
             Fault::PowerLoss => strike.power_off(&one)?,
-            Fault::PowerLossInWrite => lock(&one.condition).fail_power(strike.rng.random_range(0..30)),
+            Fault::PowerLossInWrite => one.condition.lock().fail_power(strike.rng.random_range(0..30)),
             Fault::Blackout => all.iter().try_for_each(|machine| strike.power_off(machine))?,
             Fault::NoLeader => strike.remove_leader(&all)?,
             Fault::Isolation => strike.isolate(&one, &others),
@@ -145,12 +145,12 @@ impl Faults {
             Fault::Partition => strike.partition(&all),
             Fault::Resets => strike.reset(&one),
             Fault::FullDisk => {
-                lock(&one.condition).fill(strike.rng.random_range(0..20));
+                one.condition.lock().fill(strike.rng.random_range(0..20));
                 strike.affect(&one, Sequel::Disk);
             }
             Fault::SlowDisk => strike.congest(&one),
             Fault::StalledSnapshot => {
-                lock(&one.condition).stall = Some(Stall::Armed(Duration::from_secs(strike.rng.random_range(6..16))));
+                one.condition.lock().stall = Some(Stall::Armed(Duration::from_secs(strike.rng.random_range(6..16))));
             }
             Fault::WrongClock => strike.set_clock(&one),
             Fault::TimerDrift => {
@@ -175,13 +175,13 @@ impl Faults {
         rng: &mut StdRng,
     ) -> io::Result<()> {
         for machine in world.machines.clone() {
-            let stall = lock(&machine.condition).stall.take_if(|stall| matches!(stall, Stall::Began(_)));
+            let stall = machine.condition.lock().stall.take_if(|stall| matches!(stall, Stall::Began(_)));
             if let Some(Stall::Began(time)) = stall {
                 trace::note(format_args!("  the snapshot of {} stalls for {time:.1?}", machine.name));
                 world.trouble(&machine, sys::elapsed() + time);
                 self.strike(sim, world, rng, time / 2).disconnect(&machine);
             }
-            if lock(&machine.condition).has_lost_power() {
+            if machine.condition.lock().has_lost_power() {
                 let duration = draw_duration(rng);
                 trace::note(format_args!("  {} loses power in a write, for {duration:.1?}", machine.name));
                 trace::reach(Situation::PowerLostInWrite);
@@ -211,8 +211,8 @@ impl Faults {
                 }
                 Sequel::Port(machine) => machine.close_port(None),
                 Sequel::Reset(machine) => machine.reset_connections(),
-                Sequel::Disk(machine) => lock(&machine.condition).repair(),
-                Sequel::Clock(machine) => *lock(&machine.clock) = WallClock::TRUE,
+                Sequel::Disk(machine) => machine.condition.lock().repair(),
+                Sequel::Clock(machine) => *machine.clock.lock() = WallClock::TRUE,
             }
         }
         Ok(())
@@ -221,7 +221,7 @@ impl Faults {
     pub fn end_all(&mut self, sim: &mut Sim<'_>, world: &mut World, rng: &mut StdRng) -> io::Result<()> {
         trace::note("all faults end");
         self.proceed(Duration::MAX, sim, world, rng)?;
-        world.machines.iter().for_each(|machine| lock(&machine.condition).repair());
+        world.machines.iter().for_each(|machine| machine.condition.lock().repair());
         world.end_trouble();
         Ok(())
     }

@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 use turmoil::Sim;
 
 use super::Sequel;
+use crate::machine::Machine;
 use crate::machine::process::Pace;
-use crate::machine::{Machine, lock};
 use crate::world::World;
 use crate::{sys, trace};
 
@@ -79,7 +79,7 @@ impl<'sim> Strike<'_, 'sim> {
     pub fn congest(&mut self, machine: &Arc<Machine>) {
         let congestion = Duration::from_millis(self.rng.random_range(200..4000));
         trace::note(format_args!("  a flush takes up to {congestion:.1?}"));
-        lock(&machine.condition).congestion = congestion;
+        machine.condition.lock().congestion = congestion;
         self.affect(machine, Sequel::Disk);
     }
 
@@ -130,8 +130,8 @@ impl<'sim> Strike<'_, 'sim> {
 
     pub fn change_clock(&mut self, machine: &Arc<Machine>, jump_ms: i64, speed: i64) {
         trace::note(format_args!("  by {jump_ms} ms, then at {speed} %"));
-        let changed = lock(&machine.clock).changed(jump_ms, speed);
-        *lock(&machine.clock) = changed;
+        let changed = machine.clock.lock().changed(jump_ms, speed);
+        *machine.clock.lock() = changed;
         self.sequels.push((self.until, Sequel::Clock(Arc::clone(machine))));
     }
 }

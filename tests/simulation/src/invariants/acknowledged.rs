@@ -2,13 +2,12 @@
 //! is no older than any read that has ended. No write takes effect twice.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rand::seq::IteratorRandom;
 use rand::{Rng, RngExt};
 use skep_backend::{ControlError, ControlPlane};
 
-use crate::machine::lock;
 use crate::trace;
 use crate::work::Ledger;
 
@@ -60,7 +59,7 @@ pub fn check_once(name: &str, outcome: &Result<(), ControlError>) {
 }
 
 pub async fn read(control: &dyn ControlPlane, ledger: &Mutex<Ledger>) -> Result<(), ControlError> {
-    let before = lock(ledger).writes.clone();
+    let before = ledger.lock().writes.clone();
     let state = control.current_state().await?;
     if state.index() < before.read {
         trace::fail(NAME, format_args!("a read at index {} follows one at {}", state.index(), before.read));
@@ -68,7 +67,7 @@ pub async fn read(control: &dyn ControlPlane, ledger: &Mutex<Ledger>) -> Result<
     let configs = state.configs();
     let seen: BTreeSet<String> = configs.iter().map(|config| config.spec.annotations.name.clone()).collect();
     // A removal may have begun during the read.
-    let now = &mut lock(ledger).writes;
+    let now = &mut ledger.lock().writes;
     now.read = now.read.max(state.index());
     if let Some(lost) = before.present.intersection(&now.present).find(|name| !seen.contains(*name)) {
         trace::fail(NAME, format_args!("the config {lost} is missing"));

@@ -11,7 +11,6 @@ use skep_proto::model::{Service, Task, TaskState};
 
 use super::Invariant;
 use crate::machine::containers::volumes_of;
-use crate::machine::lock;
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::trace;
@@ -42,7 +41,7 @@ impl Invariant for Consent {
             |volume| before.services().values().any(|old| volumes_of(&old.spec.task).any(|own| own == volume));
         for Service { spec, .. } in state.services().values().filter(has_data).map(|service| &**service) {
             for mount in spec.mounts().filter(|mount| !was_mounted(&mount.source)) {
-                let is_accepted = |storage: Storage| lock(&world.ledger).accepted_losses.contains(&storage.name);
+                let is_accepted = |storage: Storage| world.ledger.lock().accepted_losses.contains(&storage.name);
                 ensure!(
                     self.written.is_empty()
                         || self.used.contains(&mount.source)

@@ -18,8 +18,8 @@ use skep_proto::model::{Service, TaskId, TaskState};
 use super::Invariant;
 use super::justified_stops::DELAY;
 use super::releases::{self, has_ended_badly, is_rolled_back};
+use crate::machine::Machine;
 use crate::machine::containers::{Deed, Program, volumes_of};
-use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::work::project;
@@ -123,7 +123,7 @@ impl HarmlessUndo {
 
     fn check_verdict(&self, world: &World, state: &Observed, release: &Release) -> anyhow::Result<()> {
         let (State::Undone(failure) | State::Failed(failure)) = &release.state else { return Ok(()) };
-        let Some(asked) = lock(&world.ledger).releases.get(&release.number).cloned() else { return Ok(()) };
+        let Some(asked) = world.ledger.lock().releases.get(&release.number).cloned() else { return Ok(()) };
         let is_own = |name: &String| matches!(release.services.get(name), Some(Part::Created | Part::Changed));
         let is_new = |service: &&Service| {
             let name = &service.spec.annotations.name;

@@ -3,7 +3,6 @@
 use anyhow::ensure;
 
 use super::Invariant;
-use crate::machine::lock;
 use crate::observed::Observed;
 use crate::world::World;
 
@@ -15,7 +14,7 @@ impl Invariant for LeftWorkers {
     }
 
     fn on_state(&mut self, world: &World, _: &Observed, state: &Observed) -> anyhow::Result<()> {
-        for node in lock(&world.ledger).gone.iter().filter_map(|id| state.nodes().get(*id)) {
+        for node in world.ledger.lock().gone.iter().filter_map(|id| state.nodes().get(*id)) {
             ensure!(node.manager.is_none(), "{} is a member of the Raft group", node.description.hostname);
         }
         Ok(())

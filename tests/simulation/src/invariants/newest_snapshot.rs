@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use anyhow::ensure;
 
 use super::Invariant;
-use crate::machine::lock;
 use crate::world::World;
 
 #[derive(Default)]
@@ -22,7 +21,7 @@ impl Invariant for NewestSnapshot {
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
         let before = std::mem::take(&mut self.newest);
         for (machine, manager) in world.managers() {
-            let (name, raft_id, newest) = (&machine.name, manager.raft_id(), lock(&machine.disk).newest_snapshot());
+            let (name, raft_id, newest) = (&machine.name, manager.raft_id(), machine.disk.lock().newest_snapshot());
             if let Some((_, old)) = before.get(name).filter(|(id, _)| *id == raft_id) {
                 ensure!(*old <= newest, "{name} had a snapshot at {old:?}, and now has one at {newest:?}");
             }

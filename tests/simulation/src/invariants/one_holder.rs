@@ -10,8 +10,8 @@ use skep_proto::model::TaskId;
 use skep_proto::model::kube::order::Order;
 
 use super::Invariant;
+use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
-use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::trace;
@@ -36,7 +36,7 @@ impl Invariant for OneHolder {
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Started(unit) = deed else { return Ok(()) };
         // Restored managers do not know the tasks that have started since their backup.
-        if stateful_set_of(&unit.spec.service_name).is_none() || lock(&world.ledger).is_rewound {
+        if stateful_set_of(&unit.spec.service_name).is_none() || world.ledger.lock().is_rewound {
             return Ok(());
         }
         // The operator who removes a node says that it is off.

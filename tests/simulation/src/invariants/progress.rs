@@ -7,7 +7,6 @@ use skep_proto::model::TaskState;
 
 use super::Invariant;
 use crate::faults::hardships::Ordeal;
-use crate::machine::lock;
 use crate::sys;
 use crate::work::specs::WITNESSES;
 use crate::world::World;
@@ -29,7 +28,7 @@ impl Invariant for Progress {
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
         let Some(ordeal) = &world.ordeal else { return Ok(()) };
         let limit = |(time, flushes): (Duration, u32)| time + ordeal.flush * flushes;
-        let last_write = lock(&world.ledger).last_write;
+        let last_write = world.ledger.lock().last_write;
         // The answer to a write may still be on its way when the leader dies.
         let awaits_leader = ordeal.leader_died().is_some_and(|at| last_write < at + Duration::from_secs(1));
         let pause = sys::elapsed() - last_write;

@@ -11,8 +11,8 @@ use skep_proto::model::status::Reason;
 use skep_proto::model::{NodeState, Service, Task, TaskState, pre_deploy};
 
 use super::Invariant;
+use crate::machine::Machine;
 use crate::machine::containers::{Deed, Program};
-use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::trace;
@@ -77,7 +77,7 @@ impl Invariant for Releases {
                 continue;
             }
             trace::detail(format_args!("release {} is {:?}", release.number, release.state));
-            let asked = lock(&world.ledger).releases.get(&release.number).cloned();
+            let asked = world.ledger.lock().releases.get(&release.number).cloned();
             self.check(&release, asked.as_ref(), [before, state]).with_context(|| format!("{release:?}"))?;
             // Only the first verdict is judged, because an undo changes the specs.
             if let Some(failure) = release.state.failure()
@@ -205,7 +205,7 @@ pub fn is_open(world: &World) -> anyhow::Result<bool> {
 
 /// For convergence. `may_wait` says that a service of the stack waits for an operator.
 pub fn have_verdicts(world: &World, state: &Observed, may_wait: bool) -> anyhow::Result<()> {
-    if let Some(number) = lock(&world.ledger).releases.keys().next_back() {
+    if let Some(number) = world.ledger.lock().releases.keys().next_back() {
         state.documents().named(&Release::path(STACK, *number)).with_context(|| format!("release {number} is lost"))?;
     }
     for release in all(state)? {

@@ -7,8 +7,8 @@ use anyhow::ensure;
 use skep_proto::model::task::NetworkAttachment;
 
 use super::Invariant;
+use crate::machine::Machine;
 use crate::machine::containers::Deed;
-use crate::machine::{Machine, lock};
 use crate::world::World;
 
 const RECOVERY: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ impl Invariant for Routes {
     fn on_deed(&mut self, world: &World, machine: &Machine, deed: &Deed) -> anyhow::Result<()> {
         let Deed::Stopped(unit) = deed else { return Ok(()) };
         // A change of roles may move the leadership, and a node that leaves does not wait.
-        if !world.is_calm(RECOVERY) || lock(&world.ledger).changes_roles || world.has_left(&machine.name) {
+        if !world.is_calm(RECOVERY) || world.ledger.lock().changes_roles || world.has_left(&machine.name) {
             return Ok(());
         }
         // A removed service has no other task that could take the connections.

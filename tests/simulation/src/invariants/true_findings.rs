@@ -4,10 +4,11 @@
 //! Only a code that says what is wrong counts, not any finding about the same object.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
+use parking_lot::Mutex;
 use skep_backend::Swarm;
 use skep_observe::findings::{self, Outputs};
 use skep_observe::overview::Overview;
@@ -17,8 +18,8 @@ use skep_proto::model::finding::{Code, Finding, Object};
 use skep_proto::model::{NodeId, Service, ServiceMode, TaskState};
 
 use super::Invariant;
+use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
-use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::situation::Situation;
 use crate::work::specs::STACK;
@@ -99,7 +100,7 @@ impl Invariant for TrueFindings {
             self.next_look = sys::elapsed() + INTERVAL;
             self.look(world);
         }
-        let Some(found) = lock(&self.answer).take() else { return Ok(()) };
+        let Some(found) = self.answer.lock().take() else { return Ok(()) };
         for (trouble, _) in self.troubles.iter().filter(|(_, due)| **due < sys::elapsed()) {
             let all = || Vec::from_iter(found.iter().map(|finding| (&finding.code, &finding.object)));
             ensure!(
@@ -135,7 +136,7 @@ impl TrueFindings {
         leader.serve(|swarm| async move {
             let Ok(control) = swarm.control() else { return };
             let managers = control.managers().await;
-            *lock(&answer) = Some(findings::find(&Overview::new(&*control.state(), &managers), &Outputs::new()));
+            *answer.lock() = Some(findings::find(&Overview::new(&*control.state(), &managers), &Outputs::new()));
         });
     }
 }

@@ -12,9 +12,9 @@ use anyhow::{bail, ensure};
 use skep_proto::model::{Task, TaskId, TaskState};
 
 use super::Invariant;
+use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
 use crate::machine::volumes::Content;
-use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::work::specs::SHARED_VOLUME;
 use crate::world::World;
@@ -62,7 +62,7 @@ impl Invariant for Volumes {
 
     /// A thaw is no start, so this is looked at all the time. Managers that have forgotten a failover may cause one.
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
-        for volume in self.homes.keys().filter(|_| !self.failed_over.is_empty() && !lock(&world.ledger).is_rewound) {
+        for volume in self.homes.keys().filter(|_| !self.failed_over.is_empty() && !world.ledger.lock().is_rewound) {
             let writes = |machine: &&Arc<Machine>| {
                 let is_writer = |task| self.failed_over.contains(&(volume.clone(), task));
                 !machine.containers.disk.is_frozen(volume)

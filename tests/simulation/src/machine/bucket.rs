@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_backend::protection;
 use skep_backend::protection::Repositories;
 use skep_proto::model::backup::{OrderedBackup, RepositoryAccess, SavedBackup, repository_of};
@@ -14,7 +15,6 @@ use skep_proto::model::protection::retention::expired;
 use skep_proto::model::recovery::Origin;
 use skep_proto::model::repository::{Backup, Catalog, Removal, Retention};
 
-use super::lock;
 use super::volumes::{Content, work};
 
 /// By repository, ascending. A process runs one seed.
@@ -45,7 +45,7 @@ pub enum Data {
 }
 
 pub fn all(repository: &str) -> Vec<Stored> {
-    lock(&BUCKET).get(repository).cloned().unwrap_or_default()
+    BUCKET.lock().get(repository).cloned().unwrap_or_default()
 }
 
 fn backups(repository: &str) -> Vec<Backup> {
@@ -55,7 +55,7 @@ fn backups(repository: &str) -> Vec<Backup> {
 /// As in a real repository, the first backup of a sequence stays.
 fn add(repository: &str, backup: Backup, data: Data) -> Backup {
     let (mut bucket, backup) =
-        (lock(&BUCKET), Backup { id: format!("{}.{}", backup.sequence, repository.replace('/', ".")), ..backup });
+        (BUCKET.lock(), Backup { id: format!("{}.{}", backup.sequence, repository.replace('/', ".")), ..backup });
     let all = bucket.entry(repository.to_owned()).or_default();
     let at = all.binary_search_by_key(&backup.sequence, |one| one.backup.sequence).unwrap_or_else(|at| {
         all.insert(at, Stored { backup, data });
@@ -65,7 +65,7 @@ fn add(repository: &str, backup: Backup, data: Data) -> Backup {
 }
 
 fn remove(repository: &str, id: &str) {
-    lock(&BUCKET).entry(repository.to_owned()).or_default().retain(|one| one.backup.id != id);
+    BUCKET.lock().entry(repository.to_owned()).or_default().retain(|one| one.backup.id != id);
 }
 
 /// Adds a backup, and applies the product's retention.
@@ -83,7 +83,7 @@ pub fn save_volume(
     );
     for old in expired(&volume.keep, &volume.lineage, &backups(path)) {
         remove(path, &old.id);
-        lock(&EXPIRED).push(Expired { volume: volume.name.clone(), removed: old.sequence, by: sequence });
+        EXPIRED.lock().push(Expired { volume: volume.name.clone(), removed: old.sequence, by: sequence });
     }
     SavedBackup::of(saved, target)
 }
@@ -100,7 +100,7 @@ pub fn content(origin: &Origin) -> Option<Content> {
 }
 
 pub fn take_expired() -> Vec<Expired> {
-    std::mem::take(&mut lock(&EXPIRED))
+    std::mem::take(&mut EXPIRED.lock())
 }
 
 /// Of the backups that a volume has.

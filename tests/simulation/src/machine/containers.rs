@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use skep_agent::executor::fake::FakeNode;
 use skep_agent::executor::files::Files;
 use skep_agent::executor::{Cause, Containers, Executor, ExecutorError, Exit, Running, Seen, TaskUnit};
@@ -15,7 +16,6 @@ use skep_proto::model::session::FileId;
 use skep_proto::model::transfer::TaskImage;
 use skep_proto::model::{HealthStatus, TaskId, TaskSpec};
 
-use super::lock;
 use super::routes::Routes;
 use super::volumes::Volumes;
 use crate::sys;
@@ -132,11 +132,11 @@ impl Runtime {
     }
 
     pub fn files(&self) -> Files {
-        lock(&self.inner).files.clone()
+        self.inner.lock().files.clone()
     }
 
     pub fn set_files(&self, files: Files) {
-        lock(&self.inner).files = files;
+        self.inner.lock().files = files;
     }
 
     pub fn volumes(&self) -> Vec<String> {
@@ -144,7 +144,7 @@ impl Runtime {
     }
 
     pub fn running(&self) -> Vec<TaskUnit> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         inner
             .running
             .values()
@@ -154,7 +154,7 @@ impl Runtime {
     }
 
     pub fn take_deeds(&self) -> Vec<Deed> {
-        std::mem::take(&mut lock(&self.inner).deeds)
+        std::mem::take(&mut self.inner.lock().deeds)
     }
 
     pub fn kill(&self, task: TaskId) {
@@ -179,7 +179,7 @@ impl Runtime {
 
     /// Lets the programs do what is due, also while no daemon runs.
     pub fn advance(&self) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         inner.running.retain(|id, _| self.node.is_running(id.0));
         let volumes = inner.running.values().flat_map(|(unit, _)| volumes_of(&unit.spec.task));
         volumes.filter(|name| !self.disk.is_frozen(name)).for_each(|name| self.disk.write(name));
@@ -208,7 +208,7 @@ impl Runtime {
 
     /// Records the start of a container that runs, once. Its daemon may have ended before [`Executor::start`] returned.
     fn adopt(&self, unit: &TaskUnit) {
-        let (mut inner, id) = (lock(&self.inner), unit.task.id);
+        let (mut inner, id) = (self.inner.lock(), unit.task.id);
         if self.node.is_running(id.0) && !inner.running.contains_key(&id) {
             inner.running.insert(id, (unit.clone(), sys::elapsed()));
             volumes_of(&unit.spec.task).for_each(|name| self.disk.open_for(name, id));
@@ -220,7 +220,7 @@ impl Runtime {
     }
 
     fn record_stop(&self, task: TaskId) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         let (Some(health), Some((unit, _))) = (self.health(task), inner.running.get(&task).cloned()) else { return };
         let is_unhealthy = health == Some(HealthStatus::Unhealthy);
         inner.deeds.push(if is_unhealthy { Deed::StoppedUnhealthy(unit) } else { Deed::Stopped(unit) });
@@ -256,7 +256,7 @@ impl Executor for Runtime {
         }
         for attachment in &unit.task.attachments {
             if !self.routes.knows(attachment.network).await {
-                lock(&self.inner).deeds.push(Deed::LackedNetwork(unit.clone()));
+                self.inner.lock().deeds.push(Deed::LackedNetwork(unit.clone()));
                 return Err(ExecutorError::permanent("no such network".into()));
             }
         }
@@ -292,7 +292,7 @@ impl Executor for Runtime {
         if volumes_of(&unit.spec.task).any(|name| !self.volumes().contains(name)) {
             return Err(ExecutorError::permanent("a volume is missing".into()));
         }
-        lock(&self.inner).running.remove(&unit.task.id);
+        self.inner.lock().running.remove(&unit.task.id);
         self.node.restart(unit).await?;
         self.adopt(unit);
         Ok(())

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
 use skep_identity::Dialer;
 use skep_manager::rpc::Listener;
 use skep_network::config::PEERS_PORT;
@@ -20,9 +21,9 @@ use skep_volumes::protection::{Barrier, StandbyGrants};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
+use super::bucket;
 use super::net::Tcp;
 use super::volumes::{Content, Generation, Volumes, work};
-use super::{bucket, lock};
 use crate::sys;
 
 /// A process runs one seed.
@@ -60,8 +61,8 @@ impl Copies {
 
     pub fn serve_peers(self: Arc<Self>, node: NodeId, address: IpAddr) -> impl Future<Output = ()> + use<> {
         // A clone does not take the address, since the managers refuse it.
-        lock(&ADDRESSES).entry(node).or_insert(address);
-        *lock(&self.caller.node) = Some(node);
+        ADDRESSES.lock().entry(node).or_insert(address);
+        *self.caller.node.lock() = Some(node);
         async move {
             let (mut port, mut calls) = (self.caller.tcp.listen(PEERS_PORT), JoinSet::new());
             while let Ok((mut stream, _)) = port.accept().await {
@@ -83,7 +84,7 @@ impl Copies {
         if kind < ROUND {
             return (kind == PING || self.grants.grant(epoch, caller)).then_some(0);
         }
-        let (names, _) = lock(&self.offers).get(&epoch).filter(|(_, standby)| *standby == caller)?.clone();
+        let (names, _) = self.offers.lock().get(&epoch).filter(|(_, standby)| *standby == caller)?.clone();
         Some(if let Content::Recovered(number) = self.disk.capture(names.get(usize::from(kind - ROUND))?).ok()? {
             number.into()
         } else {
@@ -94,7 +95,7 @@ impl Copies {
 
 impl Caller {
     async fn call(&self, to: TransferPeer, kind: u8, epoch: u64) -> Result<u128, TransferError> {
-        let known = lock(&ADDRESSES).get(&to.node).copied().zip(*lock(&self.node));
+        let known = ADDRESSES.lock().get(&to.node).copied().zip(*self.node.lock());
         let call = async {
             let (address, own) = known.ok_or(std::io::ErrorKind::NotFound)?;
             let mut stream = self.tcp.dial(SocketAddr::new(address, PEERS_PORT)).await?;
@@ -111,7 +112,7 @@ struct Offer(Offers, u64);
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        lock(&self.0).remove(&self.1);
+        self.0.lock().remove(&self.1);
     }
 }
 
@@ -146,7 +147,7 @@ impl CopyStore for Copies {
     }
 
     fn offer_rounds(&self, volumes: &[String], standby: StandbyPeer, _: Duration) -> Box<dyn Send> {
-        lock(&self.offers).insert(standby.epoch, (volumes.to_vec(), standby.peer.node));
+        self.offers.lock().insert(standby.epoch, (volumes.to_vec(), standby.peer.node));
         Box::new(Offer(Arc::clone(&self.offers), standby.epoch))
     }
 
@@ -241,7 +242,7 @@ impl CopyStore for Copies {
     async fn fetch(&self, order: &RestoreOrder) -> Result<(), TransferError> {
         work(3000).await;
         let content = bucket::content(&order.origin).ok_or_else(|| TransferError::Permanent("no backup".into()))?;
-        lock(&self.fetched).insert((order.name.clone(), order.epoch), content);
+        self.fetched.lock().insert((order.name.clone(), order.epoch), content);
         Ok(())
     }
 
@@ -249,7 +250,7 @@ impl CopyStore for Copies {
         work(500).await;
         Ok(self
             .disk
-            .replace(name, *epoch, || lock(&self.fetched).remove(&(name.clone(), *epoch)).unwrap_or(Content::Torn))
+            .replace(name, *epoch, || self.fetched.lock().remove(&(name.clone(), *epoch)).unwrap_or(Content::Torn))
             .await)
     }
 

@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 
 use super::bucket::Bucket;
 use super::copies::Copies;
-use super::{Machine, disk, lock, tunnel};
+use super::{Machine, disk, tunnel};
 
 /// As in the daemon.
 const VOLUMES_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ struct Boot {
 
 pub fn of(machine: &Arc<Machine>) -> Arc<dyn Host> {
     let version = machine.version.load(Ordering::Relaxed);
-    let copies = Arc::new(Copies::new(machine.containers.disk.clone(), lock(&machine.tcp).clone()));
+    let copies = Arc::new(Copies::new(machine.containers.disk.clone(), machine.tcp.lock().clone()));
     Arc::new(Boot { machine: Arc::clone(machine), version, instance: rand::random(), copies })
 }
 
@@ -55,7 +55,7 @@ pub fn of(machine: &Arc<Machine>) -> Arc<dyn Host> {
 impl Host for Boot {
     fn clock(&self) -> Clock {
         let clock = Arc::clone(&self.machine.clock);
-        Arc::new(move || lock(&clock).now())
+        Arc::new(move || clock.lock().now())
     }
 
     fn addresses(&self) -> (Vec<Local>, Option<IpAddr>) {
@@ -63,15 +63,15 @@ impl Host for Boot {
     }
 
     fn dialer(&self) -> Arc<dyn Dialer> {
-        Arc::new(lock(&self.machine.tcp).clone())
+        Arc::new(self.machine.tcp.lock().clone())
     }
 
     fn tunnel(&self) -> Arc<dyn Tunnel> {
-        Arc::new(tunnel::Link { tcp: lock(&self.machine.tcp).clone(), routes: Arc::clone(&self.machine.routes) })
+        Arc::new(tunnel::Link { tcp: self.machine.tcp.lock().clone(), routes: Arc::clone(&self.machine.routes) })
     }
 
     async fn listen(&self, address: SocketAddr, _: bool) -> io::Result<Box<dyn Listener>> {
-        Ok(Box::new(lock(&self.machine.tcp).listen(address.port())))
+        Ok(Box::new(self.machine.tcp.lock().listen(address.port())))
     }
 
     /// With small sizes, so that a minute has many segments, snapshots and purges.
@@ -83,7 +83,7 @@ impl Host for Boot {
             settings.keep_log_bytes = 4 << 10;
             settings.keep_log_entries = 10;
         }
-        lock(&self.machine.disk).open_raft(dir)
+        self.machine.disk.lock().open_raft(dir)
     }
 
     fn dispatcher_timing(&self) -> Timing {
@@ -153,7 +153,7 @@ impl Host for Boot {
 
     fn accompany(self: Arc<Self>, membership: Membership, parts: &mut JoinSet<()>) {
         let Membership { live, describe, inlet, stop, .. } = membership;
-        let (knocks, knocked) = (tunnel::serve(lock(&self.machine.tcp).clone(), inlet), stop.clone());
+        let (knocks, knocked) = (tunnel::serve(self.machine.tcp.lock().clone(), inlet), stop.clone());
         parts.spawn(async move { knocked.run_until_cancelled(knocks).await.unwrap_or_default() });
         let (serve, served) =
             (Arc::clone(&self.copies).serve_peers(live.identity().node, self.machine.address), stop.clone());

@@ -16,8 +16,8 @@ pub mod volumes;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clock::WallClock;
@@ -25,6 +25,7 @@ use containers::Runtime;
 use disk::{Condition, MachineDisk};
 use futures_util::FutureExt;
 use net::Tcp;
+use parking_lot::Mutex;
 use process::{Pace, Process};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -74,11 +75,6 @@ struct Daemon {
     stop: CancellationToken,
 }
 
-/// No lock is ever contended, and a panic ends the run.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Machine {
     /// Connects a machine without power. Its files are in a folder of its name, below the current one.
     pub fn new(name: String, scenario: &Scenario, sim: &mut Sim<'_>, rng: &mut StdRng) -> io::Result<Arc<Self>> {
@@ -106,7 +102,7 @@ impl Machine {
         let booted = Arc::clone(&machine);
         sim.host(address, move || {
             let (tcp, calls) = Tcp::new();
-            *lock(&booted.tcp) = tcp;
+            *booted.tcp.lock() = tcp;
             net::serve(calls)
         });
         sim.crash(address);
@@ -130,7 +126,7 @@ impl Machine {
         if !self.has_process() {
             trace::detail(format_args!("{} starts", self.name));
             let daemon = Arc::clone(self).run_daemon();
-            *lock(&self.process) = Some(Process::start(command.then(|()| daemon))?);
+            *self.process.lock() = Some(Process::start(command.then(|()| daemon))?);
         }
         Ok(())
     }
@@ -152,7 +148,7 @@ impl Machine {
             requests: Arc::default(),
             stop: stop.clone(),
         };
-        *lock(&self.daemon) = Some(daemon);
+        *self.daemon.lock() = Some(daemon);
         let keeper = skep_stack::protection::Keeper::without_images(swarm.clone(), disk::WORKERS);
         tokio::spawn(keeper.run(stop.clone()));
         let watched = Arc::clone(&swarm);
@@ -163,21 +159,21 @@ impl Machine {
 
     /// Lets its daemon and its disk work for `time`.
     pub fn run(&self, time: Duration) {
-        if let Some(process) = &mut *lock(&self.process) {
+        if let Some(process) = &mut *self.process.lock() {
             trace::set_host(&self.name);
-            let mut condition = lock(&self.condition);
+            let mut condition = self.condition.lock();
             self.has_full_disk.store(condition.is_full(), Ordering::Relaxed);
             condition.apply(|| process.run(time));
         }
     }
 
     pub fn has_process(&self) -> bool {
-        lock(&self.process).is_some()
+        self.process.lock().is_some()
     }
 
     /// For the present process.
     pub fn set_pace(&self, pace: Pace) {
-        lock(&self.process).iter_mut().for_each(|process| process.pace = pace);
+        self.process.lock().iter_mut().for_each(|process| process.pace = pace);
     }
 
     /// `SIGTERM`. When the daemon has ended, [`Self::has_stopped`] says so.
@@ -188,7 +184,7 @@ impl Machine {
             self.has_stopped.store(true, Ordering::Relaxed);
         }
         let machine = Arc::clone(self);
-        lock(&self.daemon).iter().for_each(|daemon| daemon.stop.cancel());
+        self.daemon.lock().iter().for_each(|daemon| daemon.stop.cancel());
         self.serve(|swarm| async move {
             swarm.announce(departure).await;
             swarm.stop().await;
@@ -208,7 +204,7 @@ impl Machine {
     pub fn kill(&self) {
         self.has_stopped.store(false, Ordering::Relaxed);
         self.shuts_down.store(false, Ordering::Relaxed);
-        let (daemon, process) = (lock(&self.daemon).take(), lock(&self.process).take());
+        let (daemon, process) = (self.daemon.lock().take(), self.process.lock().take());
         trace::set_host(&self.name);
         // Values are dropped here, but a killed process closes no database.
         disk::without_writes(|| drop((daemon, process)));
@@ -220,25 +216,25 @@ impl Machine {
         sim.crash(self.address);
         self.containers.power_off();
         self.routes.clear();
-        lock(&self.condition).forget_power_failure();
-        lock(&self.disk).lose_power(seed)
+        self.condition.lock().forget_power_failure();
+        self.disk.lock().lose_power(seed)
     }
 
     pub fn reset_connections(&self) {
-        lock(&self.tcp).reset();
+        self.tcp.lock().reset();
     }
 
     pub fn close_port(&self, port: Option<u16>) {
-        lock(&self.tcp).close_port(port);
+        self.tcp.lock().close_port(port);
     }
 
     /// `None` while no daemon serves.
     pub fn swarm(&self) -> Option<Arc<NodeSwarm>> {
-        lock(&self.daemon).as_ref().map(|daemon| Arc::clone(&daemon.swarm))
+        self.daemon.lock().as_ref().map(|daemon| Arc::clone(&daemon.swarm))
     }
 
     pub fn manager(&self) -> Option<Arc<Manager>> {
-        lock(&self.daemon).as_ref()?.swarm.manager()
+        self.daemon.lock().as_ref()?.swarm.manager()
     }
 
     /// `None` without a daemon or a cluster.
@@ -248,7 +244,7 @@ impl Machine {
 
     /// Runs a request in the daemon, if there is one. It ends with the daemon.
     pub fn serve<F: Future<Output = ()> + Send + 'static>(&self, request: impl FnOnce(Arc<NodeSwarm>) -> F) {
-        let daemon = lock(&self.daemon).clone();
+        let daemon = self.daemon.lock().clone();
         if let Some(Daemon { swarm, runtime, requests, .. }) = daemon {
             runtime.spawn(request(swarm).map(move |()| drop(requests)));
         }
@@ -257,6 +253,6 @@ impl Machine {
     /// Whether its daemon runs and has answered all requests. One that has stopped seems to be in no cluster.
     pub fn is_idle(&self) -> bool {
         !self.has_stopped()
-            && lock(&self.daemon).as_ref().is_some_and(|daemon| Arc::strong_count(&daemon.requests) == 1)
+            && self.daemon.lock().as_ref().is_some_and(|daemon| Arc::strong_count(&daemon.requests) == 1)
     }
 }

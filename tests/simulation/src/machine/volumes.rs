@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use parking_lot::{Mutex, MutexGuard};
 use skep_agent::executor::Exit;
 use skep_agent::executor::fake::FakeNode;
 use skep_proto::model::transfer::TransferPeer;
@@ -16,7 +17,6 @@ use skep_volumes::moves::store::{Download, VolumeStore};
 use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 use tokio::time::sleep;
 
-use super::lock;
 use crate::sys;
 
 /// The offers of all machines, by name and epoch. A process runs one seed.
@@ -81,15 +81,15 @@ impl Volumes {
     }
 
     pub fn names(&self) -> Vec<String> {
-        lock(&self.0.volumes).keys().cloned().collect()
+        self.0.volumes.lock().keys().cloned().collect()
     }
 
     pub fn has_sealed(&self) -> bool {
-        lock(&self.0.volumes).values().any(|volume| volume.sealed.is_some())
+        self.0.volumes.lock().values().any(|volume| volume.sealed.is_some())
     }
 
     pub fn create(&self, name: &str, user: TaskId) {
-        lock(&self.0.volumes).entry(name.to_owned()).or_default().users.push(user);
+        self.0.volumes.lock().entry(name.to_owned()).or_default().users.push(user);
         self.0.created.notify_one();
     }
 
@@ -100,7 +100,7 @@ impl Volumes {
     /// `None` if one of the volumes is sealed, missing or without its lease. Nothing is sealed until the guard is dropped.
     pub async fn mount(&self, mut names: impl Iterator<Item = &String>) -> Option<RwLockReadGuard<'_, ()>> {
         let guard = self.0.starts.read().await;
-        let volumes = lock(&self.0.volumes);
+        let volumes = self.0.volumes.lock();
         names
             .all(|name| volumes.get(name).is_some_and(|volume| volume.sealed.is_none() && !volume.is_frozen()))
             .then_some(guard)
@@ -108,14 +108,14 @@ impl Volumes {
 
     /// The first write of a task.
     pub fn open_for(&self, name: &str, task: TaskId) {
-        let content = lock(&self.0.volumes).get(name).map(|volume| volume.content).unwrap_or_default();
-        let writes = lock(&WRITES).get(name).cloned().unwrap_or_default();
-        lock(&self.0.found).insert((task, name.to_owned()), (content, writes));
+        let content = self.0.volumes.lock().get(name).map(|volume| volume.content).unwrap_or_default();
+        let writes = WRITES.lock().get(name).cloned().unwrap_or_default();
+        self.0.found.lock().insert((task, name.to_owned()), (content, writes));
         self.write(name);
     }
 
     pub fn write(&self, name: &str) {
-        let (mut volumes, mut writes) = (lock(&self.0.volumes), lock(&WRITES));
+        let (mut volumes, mut writes) = (self.0.volumes.lock(), WRITES.lock());
         let Some(volume) = volumes.get_mut(name) else { return };
         let writes = writes.entry(name.to_owned()).or_default();
         let number = writes.values().max().map_or(1, |last| last + 1);
@@ -124,29 +124,29 @@ impl Volumes {
     }
 
     pub fn found_by(&self, task: TaskId, name: &str) -> (Content, Writes) {
-        lock(&self.0.found).get(&(task, name.to_owned())).cloned().unwrap_or_default()
+        self.0.found.lock().get(&(task, name.to_owned())).cloned().unwrap_or_default()
     }
 
     /// Whether the shims keep the volume's containers from running.
     pub fn is_frozen(&self, name: &str) -> bool {
-        lock(&self.0.volumes).get(name).is_some_and(Volume::is_frozen)
+        self.0.volumes.lock().get(name).is_some_and(Volume::is_frozen)
     }
 
     pub fn leased(&self) -> Vec<String> {
-        lock(&self.0.volumes).iter().filter(|(_, volume)| volume.is_leased).map(|(name, _)| name.clone()).collect()
+        self.0.volumes.lock().iter().filter(|(_, volume)| volume.is_leased).map(|(name, _)| name.clone()).collect()
     }
 
     pub fn require_lease(&self, name: &str, is_required: bool) -> Result<(), TransferError> {
-        let found = lock(&self.0.volumes).get_mut(name).map(|volume| volume.is_leased = is_required);
+        let found = self.0.volumes.lock().get_mut(name).map(|volume| volume.is_leased = is_required);
         found.or((!is_required).then_some(())).ok_or_else(missing)
     }
 
     pub fn renew_lease(&self, name: &str, until: Duration) {
-        lock(&self.0.volumes).entry(name.to_owned()).and_modify(|volume| volume.lease = volume.lease.max(until));
+        self.0.volumes.lock().entry(name.to_owned()).and_modify(|volume| volume.lease = volume.lease.max(until));
     }
 
     pub fn kill_users(&self, name: &str) {
-        let users = lock(&self.0.volumes).get(name).map(|volume| volume.users.clone()).unwrap_or_default();
+        let users = self.0.volumes.lock().get(name).map(|volume| volume.users.clone()).unwrap_or_default();
         for task in users.into_iter().filter(|task| self.0.node.is_running(task.0)) {
             self.0.node.end(task, Exit { code: 137, ..Exit::default() });
         }
@@ -154,24 +154,24 @@ impl Volumes {
 
     /// What a frozen copy has.
     pub fn capture(&self, name: &str) -> Result<Content, TransferError> {
-        Ok(match lock(&self.0.volumes).get(name).ok_or_else(missing)?.content {
+        Ok(match self.0.volumes.lock().get(name).ok_or_else(missing)?.content {
             Content::Written(number) => Content::Recovered(number),
             other => other,
         })
     }
 
     pub fn standbys(&self) -> MutexGuard<'_, BTreeMap<String, Generation>> {
-        lock(&self.0.standbys)
+        self.0.standbys.lock()
     }
 
     pub fn contacts(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Duration)>> {
-        lock(&self.0.contacts)
+        self.0.contacts.lock()
     }
 
     /// Makes what `content` returns the volume, sealed at `epoch`. `false` while a container runs with it.
     pub async fn replace(&self, name: &str, epoch: u64, content: impl FnOnce() -> Content) -> bool {
         let _starts = self.0.starts.write().await;
-        let mut volumes = lock(&self.0.volumes);
+        let mut volumes = self.0.volumes.lock();
         let old = volumes.get(name).cloned().unwrap_or_default();
         if old.sealed != Some(epoch) && !self.0.is_written(&old) {
             // Containers that were created before may still start with it.
@@ -196,7 +196,7 @@ impl Disk {
     }
 
     fn sealed_at(&self, name: &str) -> Option<u64> {
-        lock(&self.volumes).get(name)?.sealed
+        self.volumes.lock().get(name)?.sealed
     }
 }
 
@@ -214,7 +214,7 @@ struct Offer((String, u64));
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        lock(&OFFERS).remove(&self.0);
+        OFFERS.lock().remove(&self.0);
     }
 }
 
@@ -222,28 +222,28 @@ impl Drop for Offer {
 impl VolumeStore for Volumes {
     async fn open(&self, name: &str, epoch: u64) -> Result<(), TransferError> {
         work(200).await;
-        if let Some(volume) = lock(&self.0.volumes).get_mut(name) {
+        if let Some(volume) = self.0.volumes.lock().get_mut(name) {
             volume.opened = volume.sealed.take_if(|sealed| *sealed < epoch).or(volume.opened);
         }
         Ok(())
     }
 
     async fn epochs(&self) -> BTreeMap<String, u64> {
-        let volumes = lock(&self.0.volumes);
+        let volumes = self.0.volumes.lock();
         let open = volumes.iter().filter(|(_, volume)| volume.sealed.is_none());
         open.filter_map(|(name, volume)| Some((name.clone(), volume.opened?))).collect()
     }
 
     async fn offer(&self, name: &str, epoch: u64, _: NodeId) -> Result<Box<dyn Send>, TransferError> {
-        lock(&self.0.volumes).get(name).ok_or_else(missing)?;
-        lock(&OFFERS).insert((name.to_owned(), epoch), Arc::downgrade(&self.0));
+        self.0.volumes.lock().get(name).ok_or_else(missing)?;
+        OFFERS.lock().insert((name.to_owned(), epoch), Arc::downgrade(&self.0));
         Ok(Box::new(Offer((name.to_owned(), epoch))))
     }
 
     async fn seal(&self, name: &str, epoch: u64) -> Result<bool, TransferError> {
         work(200).await;
         let _starts = self.0.starts.write().await;
-        let mut volumes = lock(&self.0.volumes);
+        let mut volumes = self.0.volumes.lock();
         let volume = volumes.get_mut(name).ok_or_else(missing)?;
         let is_unused = !self.0.is_written(volume);
         volume.sealed = if is_unused { Some(epoch) } else { volume.sealed };
@@ -262,7 +262,7 @@ impl VolumeStore for Volumes {
 
     async fn retire(&self, name: &str, epoch: u64, _: bool) -> Result<(), TransferError> {
         work(200).await;
-        lock(&self.0.volumes).retain(|known, volume| known != name || volume.sealed != Some(epoch));
+        self.0.volumes.lock().retain(|known, volume| known != name || volume.sealed != Some(epoch));
         Ok(())
     }
 
@@ -270,7 +270,7 @@ impl VolumeStore for Volumes {
         work(200).await;
         let _starts = self.0.starts.write().await;
         self.kill_users(name);
-        lock(&self.0.volumes).remove(name);
+        self.0.volumes.lock().remove(name);
         Ok(())
     }
 
@@ -286,7 +286,7 @@ struct Copying {
 
 impl Copying {
     fn source(&self) -> Result<Arc<Disk>, TransferError> {
-        lock(&OFFERS).get(&self.key).and_then(Weak::upgrade).ok_or_else(|| TransferError::Connection("no offer".into()))
+        OFFERS.lock().get(&self.key).and_then(Weak::upgrade).ok_or_else(|| TransferError::Connection("no offer".into()))
     }
 
     async fn transmit(&self) -> Result<Arc<Disk>, TransferError> {
@@ -311,11 +311,11 @@ impl Download for Copying {
             sleep(Duration::from_millis(100)).await;
         }
         let source = self.transmit().await?;
-        let original = lock(&source.volumes).get(name).cloned().ok_or_else(missing)?;
+        let original = source.volumes.lock().get(name).cloned().ok_or_else(missing)?;
         let content = if source.is_written(&original) { Content::Torn } else { original.content };
         // The flush, in which the managers may end the move.
         work(1500).await;
-        let mut volumes = lock(&self.target.volumes);
+        let mut volumes = self.target.volumes.lock();
         if volumes.contains_key(name) {
             return Err(TransferError::Permanent("the target has a volume of that name".into()));
         }

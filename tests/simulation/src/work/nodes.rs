@@ -11,7 +11,7 @@ use skep_proto::model::{Availability, ClusterSpec, Node, NodeId, NodeRole, NodeS
 
 use super::specs::pick;
 use super::{Client, report};
-use crate::machine::{Machine, lock};
+use crate::machine::Machine;
 use crate::trace;
 use crate::world::World;
 
@@ -50,11 +50,11 @@ pub fn join(world: &World, machine: &Machine, manager: &Machine, role: NodeRole)
     trace::note(&label);
     // A manager's agent runs before the join has succeeded, and leaves if it fails.
     let (ledger, name) = (Arc::clone(&world.ledger), machine.name.clone());
-    let may_leave = role == NodeRole::Manager && lock(&ledger).left.insert(name.clone());
+    let may_leave = role == NodeRole::Manager && ledger.lock().left.insert(name.clone());
     machine.serve(|swarm| async move {
         let outcome = swarm.join(request).await;
         if may_leave && outcome.is_ok() {
-            lock(&ledger).left.remove(&name);
+            ledger.lock().left.remove(&name);
         }
         report(&label, &outcome);
     });
@@ -64,14 +64,14 @@ pub(super) fn join_any(world: &World, rng: &mut StdRng) {
     let outside = world.machines.iter().filter(|machine| machine.swarm().is_some() && machine.node().is_none());
     let (Some(machine), Some((manager, _))) = (outside.choose(rng), world.managers().choose(rng)) else { return };
     let role = if rng.random_ratio(1, 4) { NodeRole::Manager } else { NodeRole::Worker };
-    lock(&world.ledger).changes_roles |= role == NodeRole::Manager;
+    world.ledger.lock().changes_roles |= role == NodeRole::Manager;
     join(world, machine, manager, role);
 }
 
 /// Also removes the records of nodes that left earlier, as an operator would.
 pub(super) fn leave_any(world: &World, rng: &mut StdRng) {
     if let Some((machine, _)) = world.managers().choose(rng) {
-        let gone = lock(&world.ledger).gone.clone();
+        let gone = world.ledger.lock().gone.clone();
         machine.serve(|swarm| async move {
             for node in gone {
                 let removal = async { swarm.control()?.remove_node(&node.to_string(), false).await };
@@ -81,7 +81,7 @@ pub(super) fn leave_any(world: &World, rng: &mut StdRng) {
     }
     let workers = world.members().filter(|(machine, _)| machine.manager().is_none());
     let Some((machine, node)) = workers.choose(rng) else { return };
-    lock(&world.ledger).left.insert(machine.name.clone());
+    world.ledger.lock().left.insert(machine.name.clone());
     leave(world, machine, node);
 }
 
@@ -91,7 +91,7 @@ pub fn leave(world: &World, machine: &Machine, node: NodeId) {
     trace::note(&label);
     machine.serve(|swarm| async move {
         let outcome = swarm.leave(false).await;
-        lock(&ledger).gone.extend(outcome.is_ok().then_some(node));
+        ledger.lock().gone.extend(outcome.is_ok().then_some(node));
         report(&label, &outcome);
     });
 }
@@ -110,7 +110,7 @@ impl Client {
             NodeRole::Worker => NodeRole::Manager,
         };
         self.announce(format_args!("{} {role:?}", node.description.hostname));
-        lock(&self.ledger).changes_roles = true;
+        self.ledger.lock().changes_roles = true;
         self.control.update_node(node.id, node.meta.version, NodeSpec { role, ..node.spec.clone() }).await
     }
 

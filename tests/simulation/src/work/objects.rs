@@ -14,7 +14,6 @@ use super::Client;
 use super::specs::{self, DEPLOYMENTS, SERVICES, STATEFUL_SETS, WORKLOADS, named, pick};
 use crate::invariants::acknowledged;
 use crate::machine::containers::Program;
-use crate::machine::lock;
 
 /// Writes in a burst.
 const BURST: usize = 10;
@@ -42,12 +41,12 @@ impl Client {
     }
 
     async fn write_config(&mut self) -> Outcome {
-        let removal = lock(&self.ledger).writes.begin_removal(&mut self.rng);
+        let removal = self.ledger.lock().writes.begin_removal(&mut self.rng);
         if let Some(name) = removal {
             let removed = self.control.remove_config(&name).await;
             acknowledged::check_once(&name, &removed);
             removed?;
-            lock(&self.ledger).writes.removed(name);
+            self.ledger.lock().writes.removed(name);
         } else {
             let name = format!("c{:016x}", self.rng.random::<u64>());
             let data = vec![1; self.rng.random_range(1..4000)].into();
@@ -58,9 +57,9 @@ impl Client {
                 .map(drop);
             acknowledged::check_once(&name, &created);
             created?;
-            lock(&self.ledger).writes.created(name);
+            self.ledger.lock().writes.created(name);
         }
-        lock(&self.ledger).last_write = crate::sys::elapsed();
+        self.ledger.lock().last_write = crate::sys::elapsed();
         Ok(())
     }
 
@@ -185,7 +184,7 @@ impl Client {
     async fn disturb(&mut self) -> Result<Arc<Service>, ControlError> {
         let service = self.any_service().await?;
         self.announce(&service.spec.annotations.name);
-        lock(&self.ledger).disturbed.insert(service.spec.annotations.name.clone());
+        self.ledger.lock().disturbed.insert(service.spec.annotations.name.clone());
         Ok(service)
     }
 }

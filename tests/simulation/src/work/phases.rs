@@ -101,7 +101,7 @@ impl Client {
         members: &BTreeSet<NodeId>,
         homes: &BTreeMap<String, NodeId>,
     ) -> Result<(), ControlError> {
-        crate::machine::lock(&self.ledger).is_recovering = true;
+        self.ledger.lock().is_recovering = true;
         acknowledged::read(&*self.control, &self.ledger).await?;
         let state = self.control.current_state().await?;
         for node in state.nodes() {

@@ -14,7 +14,6 @@ use tokio::time::sleep;
 
 use super::{Client, specs, stacks};
 use crate::machine::containers::Program;
-use crate::machine::lock;
 
 pub const PROTECTED: &str = "shop";
 
@@ -43,7 +42,7 @@ impl Client {
         for _ in 0..4 {
             sleep(Duration::from_millis(self.rng.random_range(0..15_000))).await;
             let BackupList { target, backups, .. } = protection::list(&*self.control, PROTECTED, "").await?;
-            if lock(&self.ledger).is_recovering {
+            if self.ledger.lock().is_recovering {
                 break;
             }
             if self.control.state().points(PROTECTED)?.running().is_some() {

@@ -14,7 +14,7 @@ use skep_stack::{Answer, Request, Revision, StackError, Stacks};
 use super::Client;
 use super::project::{Flaw, Project};
 use super::specs::{STACK, pick};
-use crate::machine::{disk, lock};
+use crate::machine::disk;
 use crate::situation::Situation;
 use crate::trace;
 
@@ -26,7 +26,7 @@ impl Client {
     pub(super) async fn apply_stack(&mut self) -> Result<(), ControlError> {
         let label = self.label.clone();
         for _ in 0..self.rng.random_range(1..5) {
-            if lock(&self.ledger).is_recovering {
+            if self.ledger.lock().is_recovering {
                 break;
             }
             self.label.clone_from(&label);
@@ -81,10 +81,10 @@ impl Client {
 
     fn request(&mut self, last: Option<&Revision>, flaws: &[Flaw]) -> Request {
         // The database comes and goes, but most files are like the one before.
-        let had_database = lock(&self.ledger).has_database.unwrap_or_else(|| self.rng.random_ratio(2, 3));
+        let had_database = self.ledger.lock().has_database.unwrap_or_else(|| self.rng.random_ratio(2, 3));
         let changes = self.rng.random_ratio(1, 6);
         let has_database = had_database != changes || flaws.iter().any(|flaw| flaw.needs_database());
-        lock(&self.ledger).has_database = Some(has_database);
+        self.ledger.lock().has_database = Some(has_database);
         let text = Project { has_database, flaws }.file(&mut self.rng).to_string();
         let directory = pick(&["/home/site", "/ci/site"], &mut self.rng);
         request(STACK, directory, text, last)
@@ -99,13 +99,13 @@ impl Client {
             trace::reach(Situation::LossRefused);
             if consents {
                 request.accepted_losses = answer.open_losses().iter().map(|loss| loss.name.clone()).collect();
-                lock(&self.ledger).accepted_losses.extend(request.accepted_losses.clone());
+                self.ledger.lock().accepted_losses.extend(request.accepted_losses.clone());
                 answer = self.stacks().apply(request).await.map_err(refusal)?;
             }
         }
         trace::detail(format_args!("{}{:?}", answer.text, answer.refusals));
         if let Some(number) = answer.accepted.as_ref().and_then(|accepted| accepted.apply) {
-            lock(&self.ledger).releases.insert(number, images);
+            self.ledger.lock().releases.insert(number, images);
         }
         Ok(answer)
     }

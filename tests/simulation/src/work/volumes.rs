@@ -16,7 +16,6 @@ use skep_proto::model::transfer::MoveRequest;
 use skep_proto::model::volume::VolumeChoice;
 
 use super::{Client, specs};
-use crate::machine::lock;
 use crate::world::World;
 
 /// The node of each volume that only one has, which an operator can find out.
@@ -95,7 +94,7 @@ impl Client {
 
     /// Tells managers that were restored where the volumes have moved since the backup.
     pub(super) async fn choose_copies(&self, homes: &BTreeMap<String, NodeId>) -> Result<(), ControlError> {
-        if !lock(&self.ledger).is_rewound {
+        if !self.ledger.lock().is_rewound {
             return Ok(());
         }
         for record in self.control.current_state().await?.volumes() {

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use anyhow::Context;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use parking_lot::Mutex;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
@@ -51,7 +52,7 @@ impl Reviewer {
 
     /// Returns and forgets the requests so far.
     pub fn take(&self) -> Seen {
-        std::mem::take(&mut self.seen.lock().expect("no thread panics"))
+        std::mem::take(&mut self.seen.lock())
     }
 }
 
@@ -71,7 +72,7 @@ fn serve(stream: impl Read + Write, seen: &Mutex<Seen>) -> anyhow::Result<()> {
             continue;
         }
         if behaviour != "convert" {
-            seen.lock().expect("no thread panics").entry(path.to_owned()).or_default().push(review["request"].clone());
+            seen.lock().entry(path.to_owned()).or_default().push(review["request"].clone());
         }
         let mut response = respond(behaviour, &review["request"]);
         response["uid"] = if behaviour == "confuse" { "other".into() } else { review["request"]["uid"].clone() };

@@ -9,9 +9,10 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FileType, Mode, OFlags, fstat, mknodat};
 use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
 use skep_archive::Node;
@@ -140,7 +141,7 @@ impl Views {
 
     fn lock(&self) -> MutexGuard<'_, Option<(Weak<View>, mpsc::Receiver<!>)>> {
         // Replaced as a whole.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

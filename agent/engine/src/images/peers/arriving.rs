@@ -7,8 +7,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use skep_proto::digest::{Digest, Hasher};
@@ -73,7 +73,7 @@ impl ArrivingBlob {
         }
         let written = self.file.write_all_at(bytes, parts::start(part));
         written.map_err(|error| ImageError::io("write", &self.path, error))?;
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner).insert(part);
+        self.parts.lock().insert(part);
         Ok(())
     }
 
@@ -99,7 +99,7 @@ impl ArrivingBlob {
 
 impl Arriving for ArrivingBlob {
     fn parts(&self) -> PartSet {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.parts.lock().clone()
     }
 
     fn read(&self, part: usize) -> Result<Vec<u8>, ImageError> {

@@ -4,8 +4,9 @@
 //! them there while they arrive.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
 
@@ -50,7 +51,7 @@ pub struct PulledDocuments {
 
 impl Pulls {
     pub fn begin(&self, reference: &Reference) -> Arc<Pull> {
-        let mut pulls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pulls = self.0.lock();
         pulls.retain(|_, pull| pull.strong_count() > 0);
         if let Some(known) = pulls.get(reference).and_then(Weak::upgrade) {
             return known;
@@ -62,7 +63,7 @@ impl Pulls {
 
     /// The documents of an image that is being pulled: by the same reference, or by any with that digest.
     fn find(&self, reference: &Reference) -> Option<PulledDocuments> {
-        let pulls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pulls = self.0.lock();
         let is_it = |found: &PulledDocuments| {
             reference.digest().is_some_and(|digest| found.manifest == digest || found.index == Some(digest))
         };
@@ -74,11 +75,11 @@ impl Pulls {
 impl Pull {
     /// Sets the documents, from which others know what to read.
     pub fn set(&self, documents: PulledDocuments) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(documents);
+        *self.0.lock() = Some(documents);
     }
 
     fn documents(&self) -> Option<PulledDocuments> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 
@@ -112,7 +113,7 @@ impl Images {
     /// Whether a registry is being asked for the image.
     pub fn is_pulling(&self, reference: &str) -> bool {
         let Ok(reference) = reference.parse::<Reference>() else { return false };
-        let pulls = self.0.sharing.pulls.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let pulls = self.0.sharing.pulls.0.lock();
         pulls.get(&reference).is_some_and(|pull| pull.strong_count() > 0)
     }
 }

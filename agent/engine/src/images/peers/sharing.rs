@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use skep_proto::digest::Digest;
 use skep_proto::reference::Reference;
 use tokio::sync::Semaphore;
@@ -50,11 +51,6 @@ struct Ticket {
     until: Instant,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Every change is a single step that cannot panic halfway.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Sharing {
     /// `rate` is the limit in bytes a second.
     pub fn new(rate: Option<u64>) -> Self {
@@ -76,14 +72,14 @@ impl Sharing {
         let documents = [Some(Digest::of(manifest)), Some(parsed.config.digest), index];
         let layers = parsed.layers.iter().map(|layer| layer.digest);
         let content = documents.into_iter().flatten().chain(layers).collect();
-        let (mut tickets, now) = (lock(&self.tickets), Instant::now());
+        let (mut tickets, now) = (self.tickets.lock(), Instant::now());
         tickets.retain(|_, ticket| ticket.until > now);
         tickets.insert(ticket.to_owned(), Ticket { content, until: now + VALID });
         Ok(())
     }
 
     fn check(&self, ticket: &str, digest: &Digest) -> Result<(), ImageError> {
-        let tickets = lock(&self.tickets);
+        let tickets = self.tickets.lock();
         let is_valid = tickets.get(ticket).is_some_and(|t| t.until > Instant::now() && t.content.contains(digest));
         is_valid.ok_or_else(|| ImageError::AccessDenied(format!("no ticket for {digest}")))
     }
@@ -91,7 +87,7 @@ impl Sharing {
     /// Shows a download to other nodes while it runs.
     pub fn show(&self, digest: Digest, blob: &Arc<impl Arriving + 'static>) {
         let blob: Arc<dyn Arriving> = blob.clone();
-        let mut arriving = lock(&self.arriving);
+        let mut arriving = self.arriving.lock();
         arriving.retain(|_, blob| blob.strong_count() > 0);
         arriving.insert(digest, Arc::downgrade(&blob));
     }
@@ -102,7 +98,7 @@ impl Sharing {
     }
 
     fn arriving(&self, digest: &Digest) -> Option<Arc<dyn Arriving>> {
-        lock(&self.arriving).get(digest)?.upgrade()
+        self.arriving.lock().get(digest)?.upgrade()
     }
 
     /// Waits until `bytes` may be sent.
@@ -114,11 +110,11 @@ impl Sharing {
 impl Images {
     /// Sets where other nodes reach this node's images; `None` while they cannot.
     pub fn set_shared_at(&self, address: Option<SocketAddr>) {
-        *lock(&self.0.sharing.address) = address;
+        *self.0.sharing.address.lock() = address;
     }
 
     pub fn shared_at(&self) -> Option<SocketAddr> {
-        *lock(&self.0.sharing.address)
+        *self.0.sharing.address.lock()
     }
 
     /// The parts of a blob that this node has, for a node with a ticket.
@@ -175,7 +171,7 @@ impl Line {
         let micros = u128::from(bytes) * 1_000_000 / u128::from(rate.max(1));
         let takes = Duration::from_micros(u64::try_from(micros).unwrap_or(u64::MAX));
         let until = {
-            let mut free_at = lock(&self.free_at);
+            let mut free_at = self.free_at.lock();
             *free_at = (*free_at).max(Instant::now()) + takes;
             *free_at
         };

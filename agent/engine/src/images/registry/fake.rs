@@ -3,9 +3,10 @@
 mod uploads;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
+use parking_lot::Mutex;
 use skep_proto::digest::Digest;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -96,7 +97,7 @@ impl FakeRegistry {
     }
 
     pub fn add(&self, repository: &str, tag: &str, sample: &Sample) {
-        let mut content = self.content.lock().unwrap();
+        let mut content = self.content.lock();
         for blob in sample.layers.iter().chain([&sample.config]) {
             let path = format!("{repository}/blobs/{}", Digest::of(blob));
             content.documents.insert(path, ("application/octet-stream".into(), blob.clone()));
@@ -108,7 +109,7 @@ impl FakeRegistry {
     pub fn add_manifest(&self, repository: &str, tag: &str, manifest: &[u8]) {
         let json: serde_json::Value = serde_json::from_slice(manifest).unwrap();
         let media_type = json["mediaType"].as_str().unwrap().to_owned();
-        let mut content = self.content.lock().unwrap();
+        let mut content = self.content.lock();
         for name in [tag.to_owned(), Digest::of(manifest).to_string()] {
             let document = (media_type.clone(), manifest.to_vec());
             content.documents.insert(format!("{repository}/manifests/{name}"), document);
@@ -117,45 +118,45 @@ impl FakeRegistry {
 
     /// Adds a page for a path with its query, beside the registry's own paths.
     pub fn add_document(&self, path: &str, text: &str) {
-        self.content.lock().unwrap().pages.insert(path.into(), reply("200 OK", "", text.as_bytes()));
+        self.content.lock().pages.insert(path.into(), reply("200 OK", "", text.as_bytes()));
     }
 
     pub fn add_answer(&self, path: &str, status: &str, headers: &str, text: &str) {
-        self.content.lock().unwrap().pages.insert(path.into(), reply(status, headers, text.as_bytes()));
+        self.content.lock().pages.insert(path.into(), reply(status, headers, text.as_bytes()));
     }
 
     /// Number of requests whose path ends so.
     pub fn requests_to(&self, end: &str) -> usize {
-        self.content.lock().unwrap().requests.iter().filter(|line| line.contains(&format!("{end} "))).count()
+        self.content.lock().requests.iter().filter(|line| line.contains(&format!("{end} "))).count()
     }
 
     pub fn add_redirect(&self, path: &str, target: &str) {
         let answer = reply("302 Found", &format!("Location: {target}\r\n"), b"");
-        self.content.lock().unwrap().pages.insert(path.into(), answer);
+        self.content.lock().pages.insert(path.into(), answer);
     }
 
     /// What the registry has below `/v2/`, such as `app/manifests/1`.
     pub fn document(&self, path: &str) -> Option<Vec<u8>> {
-        self.content.lock().unwrap().documents.get(path).map(|(_, bytes)| bytes.clone())
+        self.content.lock().documents.get(path).map(|(_, bytes)| bytes.clone())
     }
 
     /// Requests for a blob, with their ranges.
     pub fn requests_for(&self, blob: &[u8]) -> Vec<String> {
         let digest = Digest::of(blob).to_string();
-        self.content.lock().unwrap().requests.iter().filter(|line| line.contains(&digest)).cloned().collect()
+        self.content.lock().requests.iter().filter(|line| line.contains(&digest)).cloned().collect()
     }
 
     pub fn clear_requests(&self) {
-        self.content.lock().unwrap().requests.clear();
+        self.content.lock().requests.clear();
     }
 
     /// Number of `GET` requests for manifests.
     pub fn manifests(&self) -> usize {
-        self.content.lock().unwrap().requests.iter().filter(|line| line.contains("/manifests/")).count()
+        self.content.lock().requests.iter().filter(|line| line.contains("/manifests/")).count()
     }
 
     pub fn requests(&self) -> usize {
-        self.content.lock().unwrap().requests.len()
+        self.content.lock().requests.len()
     }
 }
 
@@ -199,8 +200,8 @@ async fn read_request(stream: &mut BufReader<TcpStream>, content: &Mutex<Content
             _ => {}
         }
     }
-    if request.method == "PATCH" && content.lock().unwrap().faults.upload_cuts > 0 {
-        content.lock().unwrap().faults.upload_cuts -= 1;
+    if request.method == "PATCH" && content.lock().faults.upload_cuts > 0 {
+        content.lock().faults.upload_cuts -= 1;
         (length, request.cut) = (length / 2, true);
     }
     request.body = vec![0; length];
@@ -211,7 +212,7 @@ async fn read_request(stream: &mut BufReader<TcpStream>, content: &Mutex<Content
 async fn serve(stream: TcpStream, content: &Mutex<Content>, address: &str) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     while let Some(request) = read_request(&mut stream, content).await? {
-        let answer = answer(&mut content.lock().unwrap(), &request, address);
+        let answer = answer(&mut content.lock(), &request, address);
         if request.cut {
             return Ok(());
         }

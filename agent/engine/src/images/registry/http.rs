@@ -1,10 +1,10 @@
 //! Requests to one registry and its token server: trust, the user agent, time limits, and pauses that it asks for.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Certificate, Client, ClientBuilder, Identity, Request, RequestBuilder, Response, StatusCode, Url};
 use skep_io::task::boxed;
@@ -62,7 +62,7 @@ impl Http {
         // As Go's HTTP client names a request.
         let name = format!("{first}{} {:?}", rest.to_ascii_lowercase(), shown(request.url()));
         let failed = |why: String| ImageError::Registry(format!("{name}: {why}"));
-        let not_before = *self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        let not_before = *self.not_before.lock();
         if let Some(until) = not_before {
             let pause = until.saturating_duration_since(Instant::now());
             if pause > MAX_PAUSE {
@@ -77,7 +77,7 @@ impl Http {
             && let Some(text) = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok())
             && let Some(pause) = retry_after(text, jiff::Timestamp::now())
         {
-            *self.not_before.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now().checked_add(pause);
+            *self.not_before.lock() = Instant::now().checked_add(pause);
         }
         Ok(answer)
     }

@@ -16,10 +16,11 @@ mod upload;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use reqwest::Url;
 use skep_proto::model::container::RegistryAuth;
 use skep_proto::reference::{DEFAULT_REGISTRY, Reference};
@@ -187,7 +188,7 @@ impl Registries {
 
     /// A registry that uses TLS answers a plain request with 400, or closes the connection.
     async fn detect_scheme(&self, registry: &str, http: &Http, [plain, secure]: [&Url; 2]) -> &'static str {
-        if let Some(known) = self.schemes.lock().unwrap_or_else(PoisonError::into_inner).get(registry) {
+        if let Some(known) = self.schemes.lock().get(registry) {
             return known;
         }
         let ask = |url: &Url| http.client.get(url.clone()).timeout(PROBE_TIMEOUT).send();
@@ -197,7 +198,7 @@ impl Registries {
             // The registry is down; the next request reports the error.
             _ => return "http",
         };
-        self.schemes.lock().unwrap_or_else(PoisonError::into_inner).insert(registry.to_owned(), scheme);
+        self.schemes.lock().insert(registry.to_owned(), scheme);
         scheme
     }
 

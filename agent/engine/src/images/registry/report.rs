@@ -1,10 +1,10 @@
 //! Progress of long work for the client.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use skep_proto::model::engine::PullProgress;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -59,7 +59,7 @@ impl<T: From<PullProgress> + Send + 'static> Reporter<T> {
         let (lines, id, last) = (self.lines.clone(), id.to_owned(), Mutex::new(None::<Instant>));
         move |so_far| {
             let now = Instant::now();
-            let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = last.lock();
             if last.is_some_and(|last| now - last < COUNT_INTERVAL) {
                 return;
             }

@@ -1,8 +1,9 @@
 //! CPU time of the whole node, to which that of containers is compared.
 
 use std::fs;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Ticks per second in `/proc/stat` (`_SC_CLK_TCK`): 100 on every Linux machine.
 const TICKS: u64 = 100;
@@ -25,7 +26,7 @@ struct Reading {
 impl NodeCpu {
     /// The nanoseconds so far, and the number of online CPUs.
     pub fn now(&self) -> (u64, u32) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let reading = match *last {
             Some(reading) if reading.at.elapsed() < FRESH => reading,
             _ => {

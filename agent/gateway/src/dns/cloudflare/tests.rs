@@ -1,10 +1,11 @@
 //! Against a mock that follows Cloudflare's API documentation. Nothing here has run against Cloudflare itself.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -26,7 +27,7 @@ async fn answer(records: Records, request: Request<Incoming>) -> Result<Response
         return failure(403, 9109, "Invalid access token");
     }
     let has = |pair: &str| head.uri.query().unwrap_or_default().split('&').any(|sent| sent == pair);
-    let (path, mut records) = (Vec::from_iter(head.uri.path().split('/').skip(3)), lock(&records));
+    let (path, mut records) = (Vec::from_iter(head.uri.path().split('/').skip(3)), records.lock());
     let result = match (head.method.as_str(), &path[..]) {
         ("GET", ["zones"]) if has("name=example.com") => json!([{"id": ZONE, "name": "example.com"}]),
         ("GET", ["zones"]) => json!([]),
@@ -79,7 +80,7 @@ async fn changes_may_be_repeated_and_leave_the_record_of_another_order() {
         change(&base, record, step).await.unwrap();
     }
     let (id, name) = (format!("{:032x}", 1), "_acme-challenge.example.com");
-    assert_eq!(*lock(&records), [json!({"id": id, "type": "TXT", "name": name, "content": "\"second\"", "ttl": 60})]);
+    assert_eq!(*records.lock(), [json!({"id": id, "type": "TXT", "name": name, "content": "\"second\"", "ttl": 60})]);
 }
 
 #[tokio::test]
@@ -96,7 +97,7 @@ async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
     let ((base, records), name) = (start().await, "example.com");
     let mail = json!({"id": "b", "type": "TXT", "name": name, "content": "v=spf1 -all"});
     let old = json!({"id": "a", "type": "A", "name": name, "content": "192.0.2.1", "proxied": true});
-    lock(&records).extend([old, mail.clone()]);
+    records.lock().extend([old, mail.clone()]);
     let zone = Zone { name, provider: crate::dns::DnsProvider::Cloudflare, secret: "right" };
     let new = std::net::IpAddr::from([192, 0, 2, 2]);
     let update = Update { addresses: [new].into(), owner: Some("own".into()), ..Update::default() };
@@ -104,7 +105,7 @@ async fn new_addresses_stay_behind_the_proxy_and_leave_other_records() {
         write(&base, &zone, name, &update).await.unwrap();
     }
     assert_eq!(list(&base, &zone, name).await.unwrap(), vec![Entry::Owner("own".into()), Entry::Address(new)]);
-    let records = lock(&records);
+    let records = records.lock();
     assert_eq!((&records[0], &records[2]["proxied"]), (&mail, &json!(true)));
 }
 
@@ -115,12 +116,12 @@ async fn a_name_inherits_the_proxy_of_its_nearest_wildcard() {
         |name, proxied| json!({"id": "a", "type": "A", "name": name, "content": "192.0.2.1", "proxied": proxied});
     // An interrupted write has left this mark.
     let mark = json!({"id": "b", "type": "TXT", "name": "marked.example.com", "content": "skep-cluster=own"});
-    lock(&records).extend([wildcard("*.example.com", true), wildcard("*.open.example.com", false), mark]);
+    records.lock().extend([wildcard("*.example.com", true), wildcard("*.open.example.com", false), mark]);
     let zone = Zone { name: "example.com", provider: crate::dns::DnsProvider::Cloudflare, secret: "right" };
     let update = Update { addresses: [[192, 0, 2, 2].into()].into(), owner: Some("own".into()), ..Update::default() };
     for (name, is_proxied) in [("shop", true), ("a.b", true), ("marked", true), ("a.open", false)] {
         write(&base, &zone, &format!("{name}.example.com"), &update).await.unwrap();
-        assert_eq!(lock(&records).last().unwrap()["proxied"], is_proxied, "{name}");
+        assert_eq!(records.lock().last().unwrap()["proxied"], is_proxied, "{name}");
     }
 }
 
@@ -130,5 +131,5 @@ async fn no_request_follows_a_demand_for_a_pause() {
     assert!(change(&base, &Record::example("a", "hasty"), Change::Add).await.unwrap_err().to_string().contains("429"));
     let refused = change(&base, &Record::example("a", "right"), Change::Add).await;
     assert_eq!(refused.unwrap_err().to_string(), "Cloudflare has asked for a pause between requests");
-    assert!(lock(&records).is_empty());
+    assert!(records.lock().is_empty());
 }

@@ -3,13 +3,12 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use skep_proto::model::route::Route;
 
 use crate::connection::admission;
-use crate::lock;
 
 /// Entries of one generation. Both together take under 7 MiB.
 const GENERATION: usize = 100_000;
@@ -38,7 +37,7 @@ impl Limiter {
         }
         let client = (&route.host, &route.path, route.is_exact, admission::client(address));
         let limits = Vec::from_iter(filters.rates.iter().map(|rate| (self.keys.hash_one((client, rate)), rate)));
-        let mut times = lock(&self.times);
+        let mut times = self.times.lock();
         let due = Vec::from_iter(limits.iter().map(|(key, _)| times.get(*key).map_or(now, |due| due.max(now))));
         let waits = limits
             .iter()
@@ -95,7 +94,7 @@ mod tests {
             assert!(admit(number.to_be_bytes().into()));
             assert!(number % 50_000 > 0 || !admit("2001:db8::2".parse().unwrap()));
         }
-        let times = lock(&limiter.times);
+        let times = limiter.times.lock();
         assert!(times.current.len() + times.previous.len() <= 2 * GENERATION);
     }
 }

@@ -3,16 +3,17 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::error::{NetworkError, Step};
 use crate::kernel::conntrack::{self, Selection};
 use crate::kernel::state::Record;
-use crate::kernel::{Inner, blocking, lock};
+use crate::kernel::{Inner, blocking};
 use crate::plan::released_addresses::{self, TaskAddresses};
 use crate::spec::{LinkKind, SandboxLink};
 
@@ -89,7 +90,7 @@ impl Inner {
         if due.is_empty() && drained.is_empty() {
             return;
         }
-        let mut pending = lock(&self.cleanup.pending);
+        let mut pending = self.cleanup.pending.lock();
         pending.now.gone.add(due.gone);
         pending.now.half_open.add(due.half_open);
         pending.now.opened.extend(due.opened);
@@ -104,7 +105,7 @@ impl Inner {
 
     async fn run_cleanup(self: Arc<Self>) {
         loop {
-            let next = lock(&self.cleanup.pending).next(Instant::now());
+            let next = self.cleanup.pending.lock().next(Instant::now());
             match next {
                 Next::Delete(due) => {
                     let began = Instant::now();

@@ -8,9 +8,9 @@ use netlink_packet_route::link::InfoBridgePort;
 
 use crate::config::twin_net;
 use crate::error::{NetworkError, Step};
+use crate::kernel::Inner;
 use crate::kernel::node::{self, sysctl};
 use crate::kernel::state::{Bridge, Bridge6, Record};
-use crate::kernel::{Inner, lock};
 use crate::netlink::{Requests, Rtnl};
 use crate::plan::ranges::{self, AddressUse};
 use crate::record;
@@ -21,7 +21,7 @@ use crate::spec::{
 impl Inner {
     /// Runs a change of local networks, apart from other changes and from their restoration.
     pub(crate) fn with_local_networks<T>(&self, change: impl FnOnce() -> T) -> T {
-        let _one = lock(&self.local_networks);
+        let _one = self.local_networks.lock();
         change()
     }
 

@@ -12,7 +12,7 @@ use crate::error::{NetworkError, Step};
 use crate::kernel::sandbox::LiveSandbox;
 use crate::kernel::state::Record;
 use crate::kernel::switch::Switch;
-use crate::kernel::{Inner, NodeNetwork, blocking, lock};
+use crate::kernel::{Inner, NodeNetwork, blocking};
 use crate::keys::{self, Keys};
 use crate::netlink::{Requests, Rtnl};
 use crate::plan::encryption;
@@ -32,7 +32,7 @@ impl NodeNetwork {
     /// announced to the other nodes.
     pub fn begin_key_change(&self) -> Result<(), NetworkError> {
         self.inner.keys()?;
-        let mut held = lock(&self.inner.keys);
+        let mut held = self.inner.keys.lock();
         held.as_mut().map_or(Ok(()), |keys| keys.begin().map(drop)).step("make a WireGuard key")
     }
 
@@ -45,7 +45,7 @@ impl NodeNetwork {
         let switch = async move {
             let _one = inner.applying.lock().await;
             inner.keys()?;
-            let switched = lock(&inner.keys).as_mut().map_or(Ok(false), |keys| keys.switch(key));
+            let switched = inner.keys.lock().as_mut().map_or(Ok(false), |keys| keys.switch(key));
             if !switched.step("switch to the next WireGuard key")? {
                 return Ok(false);
             }
@@ -92,7 +92,7 @@ impl NodeNetwork {
 
 impl Inner {
     fn keys(&self) -> Result<Keys, NetworkError> {
-        let mut held = lock(&self.keys);
+        let mut held = self.keys.lock();
         match held.as_ref() {
             Some(keys) => Ok(keys.clone()),
             None => {
@@ -103,7 +103,7 @@ impl Inner {
     }
 
     pub(crate) fn forget_keys(&self) -> Result<(), NetworkError> {
-        *lock(&self.keys) = None;
+        *self.keys.lock() = None;
         keys::forget(&self.config.key_dir()).step("remove the node's WireGuard keys")
     }
 

@@ -15,7 +15,7 @@ use crate::doctor::connectivity::{Attempt, Connectivity, judge};
 use crate::error::{NetworkError, Step};
 use crate::kernel::node::{MAIN_TABLE, index_of};
 use crate::kernel::probes::{REPEAT_DELAY, unseen};
-use crate::kernel::{Inner, NodeNetwork, blocking, lock};
+use crate::kernel::{Inner, NodeNetwork, blocking};
 use crate::mac::Mac;
 use crate::netlink::{Requests, Rtnl, Veth, VethPeer, Via};
 use crate::nft::trace::Trace;
@@ -73,7 +73,7 @@ impl NodeNetwork {
 impl Inner {
     fn try_connectivity(&self, sandbox: &Sandbox) -> Result<Connectivity, NetworkError> {
         // One check at a time, because all use the same link, and none while firewall rules change.
-        let firewalls = lock(&self.firewalls);
+        let firewalls = self.firewalls.lock();
         let file = self.config.state_dir.join("outside.net");
         let link = format!("{}out", self.config.prefix);
         let tried = self.try_from(&file, &link, sandbox);

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::dns::Answers;
 use super::node::sysctl;
-use super::{Inner, NodeNetwork, blocking, lock};
+use super::{Inner, NodeNetwork, blocking};
 use crate::config::ENCRYPTED_PORT;
 use crate::doctor::{self, Drift, Features, RequiredPort};
 use crate::error::{NetworkError, Step};
@@ -228,7 +228,7 @@ impl Inner {
             Err(error) => seen.unseen.push(unseen("node", &error).seen),
         }
         for (network, cell) in self.switches.all() {
-            let looked = blocking(move || lock(&cell).as_ref().map(|switch| switch.differences()).transpose());
+            let looked = blocking(move || cell.lock().as_ref().map(|switch| switch.differences()).transpose());
             seen.add(&format!("network {network}"), looked.await);
         }
         let mut served = Vec::new();
@@ -257,7 +257,7 @@ impl Inner {
 
     /// Differences in rules, and in links, in the node's namespace.
     fn node_drift(&self) -> Result<(Vec<String>, Vec<String>), NetworkError> {
-        let node = lock(&self.node);
+        let node = self.node.lock();
         let (facts, bridges, index, failure) = {
             let state = self.state();
             let names = self.config.names();

@@ -21,7 +21,7 @@ use crate::doctor::echo::{EchoRequests, echo};
 use crate::doctor::paths::{Probe, smaller_sizes};
 use crate::error::{NetworkError, Step};
 use crate::kernel::node::MAIN_TABLE;
-use crate::kernel::{Inner, NodeNetwork, blocking, lock};
+use crate::kernel::{Inner, NodeNetwork, blocking};
 use crate::netlink::{Requests, Rtnl, Via};
 
 const ROUND: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ impl NodeNetwork {
         let rounds = async {
             let mut next_round = Instant::now() + RECHECK;
             loop {
-                let has_suspects = !lock(&self.inner.paths).suspects().is_empty();
+                let has_suspects = !self.inner.paths.lock().suspects().is_empty();
                 tokio::time::sleep_until(if has_suspects { Instant::now() + RECHECK } else { next_round }).await;
                 let is_round = Instant::now() >= next_round;
                 if is_round {
@@ -64,10 +64,10 @@ impl NodeNetwork {
                 // The tunnel of a `skep net` that hangs carries nothing either.
                 let tunnel = timeout(NETD_TIMEOUT, self.tunnel()).await.ok().and_then(Result::ok).flatten();
                 let received = link(peer, tunnel.as_ref()).map_or(0, |link| link.received);
-                lock(&self.inner.paths).record(node, Probe::Lost { received }, Instant::now());
+                self.inner.paths.lock().record(node, Probe::Lost { received }, Instant::now());
             }
         }
-        Ok(lock(&self.inner.paths).problems(self.inner.config.wireguard_port))
+        Ok(self.inner.paths.lock().problems(self.inner.config.wireguard_port))
     }
 }
 
@@ -88,7 +88,7 @@ impl Inner {
             );
         }
         drop(state);
-        let mut paths = lock(&self.paths);
+        let mut paths = self.paths.lock();
         let round = if is_round { paths.next_round(own, &peers) } else { BTreeSet::new() };
         &round | &paths.suspects()
     }
@@ -103,7 +103,7 @@ impl Inner {
         }
         let Some(size) = size else { return Ok(false) };
         let probe = if size == link.mtu { Probe::Full } else { Probe::Narrow(size) };
-        let mut paths = lock(&self.paths);
+        let mut paths = self.paths.lock();
         paths.record(node, probe, Instant::now());
         let mut requests = Requests::new();
         match paths.mtu(node) {

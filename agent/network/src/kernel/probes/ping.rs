@@ -9,7 +9,7 @@ use skep_proto::model::view::{FULL_MESH, Peer};
 use crate::config::{Underlay, node_addresses};
 use crate::doctor::{Echo, EchoRequests, Ipv6Path, Link, PeerProbe, echo, judge_pair};
 use crate::error::{NetworkError, Step};
-use crate::kernel::{Inner, lock};
+use crate::kernel::Inner;
 use crate::plan;
 use crate::plan::encryption::{tunnel_mtu, tunnel_underlay};
 use crate::tunnel::{TunnelPeerStatus, TunnelStatus};
@@ -83,7 +83,7 @@ impl Inner {
                 is_kept_alive: tunnel.is_some_and(|tunnel| tunnel.peers.len() <= FULL_MESH),
                 mtu,
                 tunnel_mtu: full,
-                lowered_mtu: lock(&self.paths).mtu(peer.node),
+                lowered_mtu: self.paths.lock().mtu(peer.node),
                 tunnel: tunnel_small,
                 tunnel_full,
                 outside,

@@ -13,7 +13,7 @@ use crate::kernel::conntrack::{self, Selection};
 use crate::kernel::persisted::PersistedSandbox;
 use crate::kernel::sandbox::{self, LiveSandbox, port_check};
 use crate::kernel::state::{Record, State};
-use crate::kernel::{BusyGuard, Inner, blocking, lock};
+use crate::kernel::{BusyGuard, Inner, blocking};
 use crate::plan::node::sandbox_patches;
 use crate::plan::released_addresses::TaskAddresses;
 use crate::record;
@@ -122,7 +122,7 @@ impl Inner {
     /// Adds a sandbox to the node's rules (`exists`), or removes it from them and from the records. The cost does not
     /// depend on the number of other sandboxes, unless the tables must be loaded in full.
     fn update_node_rules(&self, record: &Record, exists: bool) -> Result<(), NetworkError> {
-        let (mut node, names) = (lock(&self.node), self.config.names());
+        let (mut node, names) = (self.node.lock(), self.config.names());
         if !exists {
             // Under the lock: the next sandbox may get the same slot and address, and with them the same elements.
             self.state().records.remove(&record.spec.id);

@@ -7,7 +7,6 @@ mod port_check;
 mod reshape;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use std::io::ErrorKind;
@@ -464,7 +463,7 @@ impl Inner {
 
     fn attach(&self, network: NetworkId, attachment: &Attachment<'_>) -> Result<(), NetworkError> {
         let cell = self.switches.of(&network);
-        let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut switch = cell.lock();
         if switch.is_none() {
             let (view, infra) = {
                 let state = self.state();
@@ -492,7 +491,7 @@ impl Inner {
 
     fn detach(&self, network: NetworkId, record: &Record, port: &str) -> Result<(), NetworkError> {
         let cell = self.switches.of(&network);
-        let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut switch = cell.lock();
         let Some(there) = switch.as_mut() else { return Ok(()) };
         let result = there.detach(&record.spec.id, port);
         if there.is_unused()

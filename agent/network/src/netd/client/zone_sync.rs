@@ -1,6 +1,6 @@
 //! Tracks which zones the process has, because the next patch is based on them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Client;
 use crate::dns::patch::ZonesPatch;
@@ -34,7 +34,7 @@ impl ZoneSync {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,9 +4,9 @@
 //! The results exist only in this process: a new one takes serving containers as ready and probes them again.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use skep_engine::containers::Containers;
 use skep_proto::model::pod::{Action, PodContainer};
 use skep_proto::model::{ContainerId, TaskId};
@@ -109,7 +109,7 @@ impl Watchers {
     }
 
     fn all(&self) -> MutexGuard<'_, HashMap<ContainerId, Watcher>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::mem::take;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{Id, Location};
@@ -106,7 +106,7 @@ impl IndexFile {
             let found = session.in_parallel(&new, |&id, _| {
                 let Some(file) = session.read::<Self>(Name { kind: Kind::Index, id })? else { return Ok((id, false)) };
                 session.seen().learn(&file.notes);
-                add.lock().unwrap_or_else(PoisonError::into_inner)(id, file);
+                add.lock()(id, file);
                 Ok((id, true))
             })?;
             for (id, exists) in found {

@@ -7,11 +7,11 @@ mod file;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{PoisonError, RwLock};
 use std::thread;
 use std::time::Instant;
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::RwLock;
 
 use self::file::{LockFile, STALE};
 use crate::Error;
@@ -79,14 +79,14 @@ impl<'a> Lock<'a> {
     /// Removes a file of the repository, unless the lock was lost.
     pub fn remove(&self, name: Name) -> Result<(), Error> {
         self.session.failure.check()?;
-        self.own.read().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), |own| self.confirm(own))?;
+        self.own.read().map_or(Ok(()), |own| self.confirm(own))?;
         self.session.store.remove(name)?;
         self.session.seen().files.remove(&name);
         Ok(())
     }
 
     pub fn is_written(&self) -> bool {
-        self.own.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.own.read().is_some()
     }
 
     /// Until no lock conflicts with this one.
@@ -97,7 +97,7 @@ impl<'a> Lock<'a> {
     /// Fails if another lock conflicts. Returns whether the store lists this one, so that others see it.
     pub fn check_others(&self) -> Result<bool, Error> {
         let session = self.session;
-        let own = self.own.read().unwrap_or_else(PoisonError::into_inner);
+        let own = self.own.read();
         let (others, store_time) = self.list_others(*own)?;
         // restic takes an empty file for an upload that broke off.
         for listed in others.values().filter(|listed| listed.size > 0) {
@@ -184,7 +184,7 @@ impl<'a> Lock<'a> {
 
     /// A shared lock that was lost is written again. An exclusive one stays lost, since a backup may have been made.
     fn renew(&self) -> Result<(), Error> {
-        let mut own = self.own.write().unwrap_or_else(PoisonError::into_inner);
+        let mut own = self.own.write();
         let Some(old) = *own else { return Ok(()) };
         let is_exclusive = self.purpose == Purpose::Delete;
         let new = self.write(is_exclusive)?;
@@ -204,7 +204,7 @@ impl<'a> Lock<'a> {
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        if let Some(own) = self.own.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(own) = self.own.get_mut() {
             // It expires otherwise.
             _ = self.session.store.remove(name(own.id));
         }

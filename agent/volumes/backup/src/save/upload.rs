@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 use std::mem::take;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
+use parking_lot::Mutex;
 use zstd::bulk::Compressor;
 
 use crate::Error;
@@ -117,7 +118,7 @@ impl Output<'_> {
     fn pack(&self, batches: &Mutex<Receiver<Batch>>) -> Result<(), Error> {
         let mut compressor = Compressor::new(LEVEL).map_err(Error::worker)?;
         let (mut pack, mut compressed) = (PackBuilder::default(), Vec::new());
-        let next = || batches.lock().ok()?.recv().ok();
+        let next = || batches.lock().recv().ok();
         while let Some(batch) = next() {
             let mut rest = &batch.content[..];
             for (id, length) in batch.blobs {
@@ -143,13 +144,13 @@ impl Output<'_> {
         }
         let entry = self.session.write_pack(pack)?;
         self.bytes.fetch_add(entry.expected_size(), Relaxed);
-        self.unindexed.lock().unwrap_or_else(PoisonError::into_inner).push(entry);
+        self.unindexed.lock().push(entry);
         // A backup that is interrupted keeps the packs that an index names.
         self.write_index(INDEX_BLOBS)
     }
 
     fn write_index(&self, min_blobs: usize) -> Result<(), Error> {
-        let mut unindexed = self.unindexed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unindexed = self.unindexed.lock();
         if unindexed.iter().map(|pack| pack.blobs.len()).sum::<usize>() < min_blobs {
             return Ok(());
         }

@@ -4,10 +4,10 @@ use std::io::{ErrorKind, Read};
 use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::wire::{self, FORMAT, Hello, Request, Response};
@@ -31,7 +31,7 @@ impl Socket {
     }
 
     fn call(&self, request: &impl Serialize, content: &[u8]) -> Result<Option<Bytes>, Error> {
-        let mut state = self.stream.lock().map_err(|_| Error::worker("a thread panicked"))?;
+        let mut state = self.stream.lock();
         let stream = state.as_mut().map_err(|error| error.clone())?;
         exchange(stream, request, content).inspect_err(|error| {
             // These two are whole answers.

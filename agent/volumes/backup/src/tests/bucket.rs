@@ -1,10 +1,10 @@
 //! A bucket in memory, with the faults of real ones.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use jiff::SignedDuration;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::format::{BlobKind, Index, TreeReader};
@@ -81,7 +81,7 @@ impl Bucket {
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     pub fn pass(&self, time: SignedDuration) {

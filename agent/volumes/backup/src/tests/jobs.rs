@@ -1,6 +1,5 @@
-use std::sync::Mutex;
-
 use bytes::Bytes;
+use parking_lot::Mutex;
 use skep_proto::model::repository::Bucket;
 
 use super::*;
@@ -146,9 +145,12 @@ fn a_restore_reads_many_blobs_with_few_requests() {
     }
     let (backup, requests, progress) = (world.save(1), Arc::new(Mutex::new(0)), Progress::default());
     let counter = requests.clone();
-    let session = before_each_pack(&world, move || counter.lock().map(|mut count| *count += 1).map_err(Error::worker));
+    let session = before_each_pack(&world, move || {
+        *counter.lock() += 1;
+        Ok(())
+    });
     crate::restore::restore(&session, &backup.id, &world.at("restored"), &progress).unwrap();
-    assert_eq!((*requests.lock().unwrap(), progress.bytes(), progress.size()), (2, 409_600, 409_600));
+    assert_eq!((*requests.lock(), progress.bytes(), progress.size()), (2, 409_600, 409_600));
 }
 
 #[test]

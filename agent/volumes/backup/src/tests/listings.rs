@@ -1,6 +1,6 @@
 //! Stores that list wrongly, or lose what they have accepted.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::bucket::{Bucket, Call};
 use super::*;
@@ -114,7 +114,7 @@ fn reading_back_reads_no_old_file_again() {
     let old = [Kind::Pack, Kind::Index, Kind::Snapshot].map(|kind| bucket.names(kind)).concat();
     let has_saved = Mutex::new(false);
     let strict = bucket.denying(move |call| {
-        let mut has_saved = has_saved.lock().unwrap();
+        let mut has_saved = has_saved.lock();
         *has_saved |= matches!(call, Call::Put(Name { kind: Kind::Snapshot, .. }));
         *has_saved && matches!(call, Call::Get(name) if old.contains(&name))
     });

@@ -3,9 +3,9 @@
 //! A seed decides the jobs, their faults and their turns. Names of files and the order of one job's threads still vary.
 
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex};
 
 use jiff::SignedDuration;
+use parking_lot::{Condvar, Mutex};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
@@ -87,7 +87,7 @@ impl Trial {
         let dies_in_prune = self.rng.random_bool(0.3);
         let client = self.bucket.before(move |call| {
             turns.wait(number, call);
-            let mut left = requests_left.lock().unwrap();
+            let mut left = requests_left.lock();
             *left -= 1;
             if dies_in_prune && matches!(call, Call::Remove(Name { kind: Kind::Index, id }) if id != Id::default()) {
                 *left = 1.min(*left);
@@ -97,7 +97,7 @@ impl Trial {
         // A name is missing from one of the job's listings at most.
         let listing = Mutex::new((StdRng::from_rng(&mut self.rng), BTreeSet::new()));
         let mut client = client.listing(move |name| {
-            let (rng, omitted) = &mut *listing.lock().unwrap();
+            let (rng, omitted) = &mut *listing.lock();
             if rng.random_bool(0.15) && omitted.insert(name) { 0 } else { rng.random_range(1..3) }
         });
         client.lag = *[0, 0, 3, 30].choose(&mut self.rng).unwrap();
@@ -161,7 +161,8 @@ impl Turns {
             | Call::Remove(Name { kind: Kind::Pack, .. }) => 0.6,
             Call::Get(_) | Call::Put(_) | Call::List(_) | Call::Remove(_) => 0.02,
         };
-        let mut queue = self.changed.wait_while(self.queue.lock().unwrap(), |(jobs, _)| jobs[0] != job).unwrap();
+        let mut queue = self.queue.lock();
+        self.changed.wait_while(&mut queue, |(jobs, _)| jobs[0] != job);
         if queue.1.random_bool(chance) {
             queue.0.rotate_left(1);
             self.changed.notify_all();
@@ -172,7 +173,7 @@ impl Turns {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.queue.lock().unwrap().0.retain(|job| *job != self.1);
+        self.0.queue.lock().0.retain(|job| *job != self.1);
         self.0.changed.notify_all();
     }
 }

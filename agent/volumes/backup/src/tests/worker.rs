@@ -1,5 +1,4 @@
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use tokio::process::Command;
 
 use super::*;
@@ -32,9 +31,9 @@ async fn a_worker_reports_progress_and_its_result() {
     let (world, seen) = (World::new(), Mutex::new((0, 0)));
     world.write("file", "12345");
     let job = Job::Save(world.request(1));
-    let outcome = worker::run(command(), &world.repository, &job, |bytes, size| *seen.lock().unwrap() = (bytes, size));
+    let outcome = worker::run(command(), &world.repository, &job, |bytes, size| *seen.lock() = (bytes, size));
     assert_eq!(outcome.await, Ok(Outcome::Saved(world.save(1))));
-    assert_eq!(*seen.lock().unwrap(), (5, 5));
+    assert_eq!(*seen.lock(), (5, 5));
 }
 
 #[tokio::test]

@@ -17,15 +17,16 @@ use std::collections::HashMap;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use rustix::fs::{major, minor, statfs};
 
 pub use self::log::Lost;
 use self::log::{Device, Log, Reader};
 use self::points::Point;
 pub use self::points::{Change, WHOLE};
-use self::tracer::{Tracer, lock};
+use self::tracer::Tracer;
 pub use self::trial::Trial;
 use crate::disk::sys::XFS;
 
@@ -90,7 +91,7 @@ impl Tracing {
     }
 
     fn file_system(&self, device: u64, folder: &Path) -> Result<Arc<FileSystem>, Untraced> {
-        let mut all = lock(&self.file_systems);
+        let mut all = self.file_systems.lock();
         if let Some(known) = all.get(&device).and_then(Weak::upgrade) {
             return Ok(known);
         }
@@ -123,7 +124,7 @@ impl Tracing {
 impl Tracers {
     /// A new one if processors have come or gone.
     fn get(&self, kind: Kind) -> Result<Arc<Tracer>, Untraced> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         if let Some(running) = all.get(&kind.magic).and_then(Weak::upgrade)
             && running.sees_all()
         {
@@ -138,7 +139,7 @@ impl Tracers {
 impl FileSystem {
     /// Afterwards the log has all records up to this call, or says that some are lost.
     fn flush(&self) {
-        let mut tracer = lock(&self.tracer);
+        let mut tracer = self.tracer.lock();
         tracer.flush();
         if tracer.sees_all() {
             return;
@@ -151,33 +152,33 @@ impl FileSystem {
             next.add(&self.log);
             *tracer = next;
         }
-        lock(&self.log).lose();
+        self.log.lock().lose();
     }
 }
 
 impl Subscription {
     fn new(file_system: Arc<FileSystem>) -> Self {
-        let reader = lock(&file_system.log).add_reader();
+        let reader = file_system.log.lock().add_reader();
         Self { file_system, reader }
     }
 
     /// Calls `each` with the inode of every change since the last call.
     pub fn take(&mut self, each: impl FnMut(u64, &Change)) -> Result<(), Lost> {
         self.file_system.flush();
-        lock(&self.file_system.log).read(self.reader, each)
+        self.file_system.log.lock().read(self.reader, each)
     }
 
     /// Whether the next [`take`](Self::take) is certain to fail.
     pub fn has_lost(&self) -> bool {
         self.file_system.flush();
-        lock(&self.file_system.log).has_lost(self.reader)
+        self.file_system.log.lock().has_lost(self.reader)
     }
 
     /// Returns a function that makes it lose records.
     #[cfg(test)]
     pub fn saboteur(&self) -> impl Fn() + use<> {
         let log = Arc::clone(&self.file_system.log);
-        move || lock(&log).lose()
+        move || log.lock().lose()
     }
 
     /// Hides the records of `work`, without counting them as lost.
@@ -186,17 +187,17 @@ impl Subscription {
         let file_system = Arc::clone(&self.file_system);
         move |work| {
             file_system.flush();
-            lock(&file_system.log).is_deaf = true;
+            file_system.log.lock().is_deaf = true;
             work();
             file_system.flush();
-            lock(&file_system.log).is_deaf = false;
+            file_system.log.lock().is_deaf = false;
         }
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        lock(&self.file_system.log).remove_reader(self.reader);
+        self.file_system.log.lock().remove_reader(self.reader);
     }
 }
 

@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
@@ -75,11 +76,11 @@ impl Tracer {
 
     /// The log gets the records from now on, until it is dropped.
     pub fn add(&self, log: &Arc<Mutex<Log>>) {
-        lock(&self.reader).logs.push(Arc::downgrade(log));
+        self.reader.lock().logs.push(Arc::downgrade(log));
     }
 
     pub fn remove(&self, log: &Arc<Mutex<Log>>) {
-        lock(&self.reader).logs.retain(|own| own.as_ptr() != Arc::as_ptr(log));
+        self.reader.lock().logs.retain(|own| own.as_ptr() != Arc::as_ptr(log));
     }
 
     /// Afterwards each log has all records of the processors that it [sees](Self::sees_all), or says that some are lost.
@@ -89,7 +90,7 @@ impl Tracer {
             self.events.iter().flatten().map(|event| event.counts().map(|counts| counts.lost)).sum::<io::Result<u64>>();
         let is_complete = lost.is_ok_and(|lost| std::mem::replace(&mut reader.lost, lost) == lost);
         if !is_complete {
-            reader.logs.iter().filter_map(Weak::upgrade).for_each(|log| lock(&log).lose());
+            reader.logs.iter().filter_map(Weak::upgrade).for_each(|log| log.lock().lose());
         }
     }
 
@@ -109,11 +110,11 @@ impl Tracer {
     }
 
     fn drain(&self) -> MutexGuard<'_, Reader> {
-        let mut reader = lock(&self.reader);
+        let mut reader = self.reader.lock();
         let Reader { rings, buffer, logs, .. } = &mut *reader;
         logs.retain(|log| log.strong_count() > 0);
         let logs = Vec::from_iter(logs.iter().filter_map(Weak::upgrade));
-        let mut logs = Vec::from_iter(logs.iter().map(|log| lock(log)));
+        let mut logs = Vec::from_iter(logs.iter().map(|log| log.lock()));
         for ring in rings {
             ring.take(buffer);
             if points::read(buffer, &self.layouts, |record| logs.iter_mut().for_each(|log| log.add(&record))).is_none()
@@ -145,9 +146,4 @@ fn processors(list: &str) -> Option<Vec<i32>> {
         Some(first.parse().ok()?..=last.parse().ok()?)
     };
     Some(list.trim().split(',').map(range).collect::<Option<Vec<_>>>()?.into_iter().flatten().collect())
-}
-
-/// The values are changed in single steps, so a panic leaves them consistent.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,7 +12,6 @@ use std::time::UNIX_EPOCH;
 
 use rustix::fs::{XattrFlags, setxattr};
 
-use super::tracer::lock;
 use super::ways::{Editor, UNIT, Way};
 use super::{Change, FileSystem, Subscription, Untraced};
 use crate::disk::sys::write_back;
@@ -60,7 +59,7 @@ impl Trial {
     pub fn repeat(&mut self) -> Result<(), Untraced> {
         let result = self.try_usual();
         if result.is_err() {
-            *lock(&self.file_system.is_tested) = false;
+            *self.file_system.is_tested.lock() = false;
         }
         result
     }
@@ -69,7 +68,7 @@ impl Trial {
         let not_written = |error| Untraced::Trial("a new file", error);
         fs::create_dir(&self.dir).map_err(not_written)?;
         let file_system = Arc::clone(&self.file_system);
-        let mut is_tested = lock(&file_system.is_tested);
+        let mut is_tested = file_system.is_tested.lock();
         if !*is_tested {
             self.try_all()?;
             // This frees its context of AIO, of which a host has only so many.

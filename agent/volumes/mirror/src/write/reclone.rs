@@ -5,8 +5,9 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::ops::Range;
 use std::os::fd::AsFd;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
+
+use parking_lot::Mutex;
 
 use super::OpenInode;
 use crate::attributes::Attributes;
@@ -62,7 +63,7 @@ impl Reclones {
     pub fn run(&mut self, root: &Root, kind: Pass, progress: &Progress) -> Result<Vec<Reclone>, Error> {
         let mut files = std::mem::take(&mut self.waiting);
         let (threads, queue) = (files.len().min(THREADS), Mutex::new(files.iter_mut()));
-        let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+        let next = || queue.lock().next();
         let work = || std::iter::from_fn(next).try_for_each(|file| file.update(root, kind, progress));
         thread::scope(|scope| {
             let others = (1..threads).map(|_| thread::Builder::new().spawn_scoped(scope, work));

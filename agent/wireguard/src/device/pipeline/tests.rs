@@ -29,7 +29,7 @@ impl Stages<usize> for Record<'_> {
     }
 
     fn finish(&self, job: &mut usize) {
-        lock(&self.finished).push(*job);
+        self.finished.lock().push(*job);
         self.in_progress.fetch_sub(1, Ordering::Relaxed);
     }
 }
@@ -70,7 +70,7 @@ fn jobs_are_finished_in_order_for_any_number_of_workers() {
             pipeline.close();
         });
         pipeline.drain(&record);
-        assert_eq!(*lock(&record.finished), (0..5000).collect::<Vec<_>>());
+        assert_eq!(*record.finished.lock(), (0..5000).collect::<Vec<_>>());
         // One more job may be counted while it moves from the pipeline to `finish`.
         assert!(
             record.max_in_progress.load(Ordering::Relaxed) <= 2 * workers + 2,
@@ -99,7 +99,7 @@ fn finished_jobs_wait_for_earlier_ones_and_fill_the_pipeline() {
             pipeline.push(number);
         }
         assert!(pipeline.drain(&record));
-        assert_eq!(*lock(&record.finished), [], "the first job is still in progress");
+        assert_eq!(*record.finished.lock(), [], "the first job is still in progress");
         assert!(!pipeline.step(&record), "there is no step, and the call does not wait");
         let reader = scope.spawn(|| pipeline.empty_job(&record, || 7));
         may_end.wait();
@@ -107,7 +107,7 @@ fn finished_jobs_wait_for_earlier_ones_and_fill_the_pipeline() {
         reader.join().unwrap();
     });
     pipeline.drain(&record);
-    assert_eq!(*lock(&record.finished), [0, 1, 2]);
+    assert_eq!(*record.finished.lock(), [0, 1, 2]);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_panic_loses_only_the_job_in_progress() {
             pipeline.close();
         });
         pipeline.drain(&record);
-        let finished = lock(&record.finished).clone();
+        let finished = record.finished.lock().clone();
         let rest: Vec<usize> = (0..100).filter(|number| number % 10 != 3).collect();
         assert_eq!(finished, rest);
     }
@@ -146,6 +146,6 @@ fn workers_stop_when_the_pipeline_is_closed_and_no_job_is_lost() {
         pipeline.drain(&record);
         workers.into_iter().for_each(|worker| worker.join().unwrap());
     });
-    assert_eq!(*lock(&record.finished), (0..1000).collect::<Vec<_>>());
+    assert_eq!(*record.finished.lock(), (0..1000).collect::<Vec<_>>());
     assert!(!pipeline.step(&record));
 }

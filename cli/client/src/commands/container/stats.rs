@@ -1,10 +1,11 @@
 //! `skep stats`.
 
 use std::io::Write;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skep_docker_json::types::container::ContainerSummary;
 use skep_docker_json::types::stats::{Memory, Stats};
@@ -117,10 +118,10 @@ impl Watchers {
             let latest: Arc<Mutex<Option<Arc<Stats>>>> = Arc::default();
             let (client, path, shown) = (client.clone(), format!("/containers/{}/stats", encode(name)), latest.clone());
             let task = self.tasks.spawn(async move {
-                let put = |answer| *shown.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(answer));
+                let put = |answer| *shown.lock() = Some(Arc::new(answer));
                 // An error means that the container or the daemon has gone, which the table shows.
                 let _ = client.follow(&path, put).await;
-                *shown.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                *shown.lock() = None;
             });
             self.watched.push(Watched { name: name.clone(), latest, task });
         }
@@ -137,7 +138,7 @@ impl Watchers {
     }
 
     fn answers(&self) -> Vec<Arc<Stats>> {
-        let latest = |watched: &Watched| watched.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = |watched: &Watched| watched.latest.lock().clone();
         self.watched.iter().filter_map(latest).collect()
     }
 }

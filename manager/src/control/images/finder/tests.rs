@@ -20,14 +20,14 @@ enum Answer {
 
 impl Nodes {
     fn set(&self, node: NodeId, answer: Answer) {
-        self.0.lock().unwrap().insert(node, answer);
+        self.0.lock().insert(node, answer);
     }
 }
 
 #[async_trait]
 impl RemoteImages for Nodes {
     async fn image(&self, node: NodeId, _: &str, _: Option<&str>) -> Result<NodeImage, RemoteError> {
-        let answer = self.0.lock().unwrap().get(&node).copied().unwrap_or(Answer::Lacks);
+        let answer = self.0.lock().get(&node).copied().unwrap_or(Answer::Lacks);
         let (has, index) = ([Answer::Has, Answer::HasPart].contains(&answer), "sha256:1".to_owned());
         let index = (answer == Answer::HasPart).then_some(index);
         Ok(NodeImage {

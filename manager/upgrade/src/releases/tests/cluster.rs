@@ -1,10 +1,11 @@
 //! The managers' real core in memory, with the real applies.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
+use parking_lot::{Mutex, MutexGuard};
 use skep_backend::apply::History;
 use skep_backend::release::StoredRelease;
 use skep_backend::stacks::{Draft, Step};
@@ -131,7 +132,7 @@ impl Cluster {
     }
 
     fn world(&self) -> MutexGuard<'_, World> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 

@@ -6,11 +6,12 @@ mod swarm;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use skep_backend::remote::EngineStreams;
 use skep_backend::{ControlPlane, Documents};
 use skep_core::allocator::Allocator;
@@ -131,7 +132,7 @@ impl World {
     }
 
     fn manager(&self) -> Option<Arc<Manager>> {
-        self.manager.lock().unwrap().clone()
+        self.manager.lock().clone()
     }
 
     async fn create_cluster(&self, spec: ClusterSpec) {
@@ -149,7 +150,7 @@ impl World {
         }
         let engines = BTreeMap::from_iter(self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())));
         tokio::spawn(agents::run(Arc::downgrade(&manager), proposer, engines));
-        *self.manager.lock().unwrap() = Some(manager);
+        *self.manager.lock() = Some(manager);
     }
 
     fn deps(&self, address: SocketAddr) -> ManagerDeps {

@@ -66,7 +66,7 @@ impl Swarm for Handle {
                     .into(),
             ));
         }
-        *self.0.manager.lock().unwrap() = None;
+        *self.0.manager.lock() = None;
         manager.stop().await;
         Ok(())
     }

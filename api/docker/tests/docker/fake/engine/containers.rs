@@ -36,7 +36,7 @@ impl FakeEngine {
     }
 
     pub(super) fn with<T>(&self, reference: &str, act: impl FnOnce(&mut Entry) -> T) -> Result<T, EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let at = Self::find(&mut state, reference)?;
         let entry = &mut state.containers[at];
         // The process may have ended since the last call.
@@ -54,8 +54,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn containers(&self, all: bool) -> Result<Vec<Container>, EngineError> {
-        let ids: Vec<_> =
-            self.state.lock().unwrap().containers.iter().map(|e| e.container.config.id.to_string()).collect();
+        let ids: Vec<_> = self.state.lock().containers.iter().map(|e| e.container.config.id.to_string()).collect();
         let mut list = Vec::new();
         for id in ids.iter().rev() {
             let container = self.with(id, |e| e.container.clone())?;
@@ -71,7 +70,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn create(&self, config: ContainerConfig) -> Result<Created, EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let name = config.spec.image.split('@').next().unwrap_or("").to_owned();
         let Some(image) = state.images.iter().find(|i| i.tags.contains(&name)) else {
             return Err(EngineError::NoSuchImage(config.spec.image));
@@ -165,7 +164,7 @@ impl FakeEngine {
                 "You cannot remove a running container {id}. Stop the container before attempting removal or force remove"
             )));
         }
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         if let Some(at) = state.containers.iter().position(|e| e.container.config.id == id) {
             let entry = state.containers.remove(at);
             entry.process.end(137);

@@ -19,7 +19,7 @@ pub struct Exec {
 impl FakeEngine {
     pub(super) async fn exec_create(&self, reference: &str, config: ExecConfig) -> Result<String, EngineError> {
         let container = self.with(reference, |e| e.container.config.id)?;
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let id = format!("{}{}", &Self::new_id(&mut state)[32..], &container.to_string()[..32]);
         let (process, stdin) = Process::new();
         let exec = ExecState { id: id.clone(), container, config, running: false, exit_code: None, pid: 0 };
@@ -28,7 +28,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn exec_start(&self, id: &str, detach: bool) -> Result<Option<Attached>, EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let exec = state.execs.get_mut(id).ok_or_else(|| EngineError::NoSuchExec(id.to_owned()))?;
         let config = &exec.state.config;
         let attached = exec.process.attach(config.tty, config.attach_stdin, 0);
@@ -45,7 +45,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn exec(&self, id: &str) -> Result<ExecState, EngineError> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let exec = state.execs.get(id).ok_or_else(|| EngineError::NoSuchExec(id.to_owned()))?;
         let exit_code = exec.process.run.borrow().exit_code;
         Ok(ExecState { exit_code, running: exit_code.is_none() && exec.stdin.is_none(), ..exec.state.clone() })

@@ -21,7 +21,7 @@ impl FakeEngine {
 
     pub(super) async fn read_files(&self, reference: &str, path: &str) -> Result<(PathStat, Archive), EngineError> {
         let stat = self.path_stat(reference, path).await?;
-        let copied = self.state.lock().unwrap().copied.clone();
+        let copied = self.state.lock().copied.clone();
         Ok((stat, futures_util::stream::iter([Ok(copied)]).boxed()))
     }
 
@@ -37,7 +37,7 @@ impl FakeEngine {
         while let Some(chunk) = archive.next().await {
             copied.extend(chunk.map_err(|error| EngineError::Invalid(error.to_string()))?);
         }
-        self.state.lock().unwrap().copied = copied.into();
+        self.state.lock().copied = copied.into();
         Ok(())
     }
 

@@ -29,11 +29,11 @@ pub fn busybox() -> Image {
 
 impl FakeEngine {
     pub(super) async fn images(&self) -> Result<Vec<Image>, EngineError> {
-        Ok(self.state.lock().unwrap().images.clone())
+        Ok(self.state.lock().images.clone())
     }
 
     pub(super) async fn image(&self, reference: &str) -> Result<Image, EngineError> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let fits = |i: &&Image| i.id == reference || i.tags.iter().any(|t| t == reference);
         state.images.iter().find(fits).cloned().ok_or_else(|| EngineError::NoSuchImage(reference.to_owned()))
     }
@@ -111,7 +111,7 @@ impl FakeEngine {
 
     pub(super) async fn tag(&self, reference: &str, name: &str) -> Result<(), EngineError> {
         let id = self.image(reference).await?.id;
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let image = state.images.iter_mut().find(|i| i.id == id).unwrap();
         image.tags.push(name.trim_start_matches("docker.io/library/").to_owned());
         Ok(())
@@ -119,7 +119,7 @@ impl FakeEngine {
 
     pub(super) async fn remove_image(&self, reference: &str) -> Result<(Vec<String>, Vec<String>), EngineError> {
         let id = self.image(reference).await?.id;
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let image = state.images.iter_mut().find(|i| i.id == id).unwrap();
         image.tags.retain(|t| t != reference);
         Ok((vec![reference.to_owned()], Vec::new()))

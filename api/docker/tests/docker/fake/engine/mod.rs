@@ -10,11 +10,12 @@ mod resources;
 mod volumes;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use skep_backend::engine::{
     AttachStreams, Attached, Created, Distribution, EngineInfo, ImageDocument, NewVolume, TerminalSize, WaitCondition,
     WaitHandle,
@@ -345,7 +346,7 @@ impl Engine for FakeEngine {
     }
 
     async fn remove_link(&self, container: &str, alias: &str) -> Result<(), EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let at = Self::find(&mut state, container)?;
         state.containers[at].container.config.links.retain(|link| link.alias != alias);
         Ok(())

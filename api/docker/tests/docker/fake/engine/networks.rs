@@ -20,11 +20,11 @@ pub fn predefined() -> Vec<LocalNetwork> {
 
 impl FakeEngine {
     pub(super) async fn networks(&self) -> Result<Vec<LocalNetwork>, EngineError> {
-        Ok(self.state.lock().unwrap().networks.clone())
+        Ok(self.state.lock().networks.clone())
     }
 
     pub(super) async fn create_network(&self, network: LocalNetwork) -> Result<LocalNetwork, EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let subnets = vec![skep_proto::model::network::Subnet {
             subnet: "172.19.0.0/16".parse().unwrap(),
             range: None,
@@ -37,7 +37,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn connect_network(&self, container: &str, endpoint: NetworkEndpoint) -> Result<(), EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let at = Self::find(&mut state, container)?;
         let config = &mut state.containers[at].container.config;
         let mut all = match &config.network {
@@ -50,7 +50,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn disconnect_network(&self, container: &str, network: &str) -> Result<(), EngineError> {
-        let mut state = self.state.lock().unwrap();
+        let mut state = self.state.lock();
         let at = Self::find(&mut state, container)?;
         let config = &mut state.containers[at].container.config;
         let NetworkMode::Networks(all) = &mut config.network else { return Ok(()) };
@@ -59,7 +59,7 @@ impl FakeEngine {
     }
 
     pub(super) async fn remove_network(&self, reference: &str) -> Result<(), EngineError> {
-        self.state.lock().unwrap().networks.retain(|n| n.id != reference);
+        self.state.lock().networks.retain(|n| n.id != reference);
         Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! Processes in memory: tasks that understand `echo`, `cat`, `sleep`, `exit` and `sh -c` with these.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
+use parking_lot::Mutex;
 use skep_backend::engine::Attached;
 use skep_proto::model::engine::{LogLine, Output, OutputStream};
 use tokio::io::{AsyncReadExt, DuplexStream};
@@ -62,7 +63,7 @@ impl Process {
     }
 
     pub fn attach(&self, tty: bool, stdin: bool, from: usize) -> Attached {
-        let input = stdin.then(|| self.stdin.lock().unwrap().take()).flatten();
+        let input = stdin.then(|| self.stdin.lock().take()).flatten();
         Attached {
             tty,
             input: input.map(|i| Box::new(i) as _),
