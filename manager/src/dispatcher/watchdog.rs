@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use skep_proto::model::node::Departure;
+use skep_proto::model::version::is_outdated;
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,6 +31,8 @@ const DOUBTFUL: &str = "its heartbeats are missing, but it may not be lost";
 const STALL: Duration = Duration::from_millis(500);
 /// How long restored managers wait for a silent node. It may have data that their backup does not know.
 const AFTER_RESTORE: Duration = Duration::from_secs(60);
+/// How long a new leader waits for a node that was stopped for an upgrade. Its containers run on meanwhile.
+const AFTER_UPGRADE: Duration = Duration::from_secs(60);
 /// Probes at a time. Further nodes count as not answering.
 const MAX_PROBES: usize = 128;
 /// How often a node that returns from an outage of many looks for the others.
@@ -64,7 +67,9 @@ impl Serving {
         for node in view.nodes() {
             // One without a name has just joined.
             let was_silent = node.state == NodeState::Unknown && !node.description.hostname.is_empty();
-            if was_silent || node.host_answers() {
+            if is_alive(&node) && is_outdated(&node.description.engine_version) {
+                silence.deadlines.set(node.id, now + AFTER_UPGRADE);
+            } else if was_silent || node.host_answers() {
                 silence.deadlines.set(node.id, now + patience);
             } else if is_alive(&node) {
                 silence.deadlines.set(node.id, now + timeout);

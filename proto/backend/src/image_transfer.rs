@@ -23,9 +23,9 @@ pub struct SharedManifest {
     pub manifest: Bytes,
     /// Digest of the index from which the manifest was chosen.
     pub index: Option<String>,
-    /// When the image got its name on the node, in milliseconds since the Unix epoch. 0 from older releases.
+    /// When the image got its name on the node, in milliseconds since the Unix epoch.
     pub tagged_at: u64,
-    /// No registry is known to have it. Older releases do not say so.
+    /// No registry is known to have it.
     pub is_local: bool,
     /// `OS/ARCHITECTURE[/VARIANT]`; empty if unknown.
     pub platform: String,

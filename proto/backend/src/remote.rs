@@ -133,7 +133,7 @@ pub trait RemoteEngines: RemoteImages {
     /// What a node and its containers used in the last hour.
     async fn node_load(&self, node: NodeId, query: &LoadQuery) -> Result<LoadReport, RemoteError>;
 
-    /// As [`crate::Engine::search_logs`]. An earlier release answers [`RemoteError::NotFound`].
+    /// As [`crate::Engine::search_logs`].
     async fn search_logs(&self, node: NodeId, query: &HistoryQuery) -> Result<LogBatches, RemoteError>;
 
     /// The failures of a node's present and past tasks.
@@ -156,7 +156,7 @@ pub enum Terminal {
 pub struct NodeImage {
     /// `None` if it does not have the image.
     pub manifest: Option<SharedManifest>,
-    /// Where it sends images to other nodes. `None` from older releases, and while it has no WireGuard link.
+    /// Where it sends images to other nodes. `None` while it has no WireGuard link.
     pub address: Option<SocketAddr>,
     /// It is asking a registry for the image.
     pub is_pulling: bool,

@@ -37,7 +37,7 @@ pub struct Finding {
     pub since: Timestamp,
 }
 
-/// The node or service that a finding is listed under, by name. Clients of 0.4.0 cannot read any further variant, so new
+/// The node or service that a finding is listed under, by name. A client cannot read a variant that it does not know, so new
 /// kinds belong in [`Object`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum Subject {

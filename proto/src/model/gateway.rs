@@ -36,7 +36,7 @@ pub struct GatewaySettings {
     /// PEM: a root for the directory's own certificate, besides those of the system.
     pub acme_root: String,
     pub acme_profile: String,
-    /// Earlier clients refuse a key that they do not know, so it is left out unless it is set.
+    /// It is left out unless it is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsSettings>,
     /// The leader keeps the address records of routes' hosts, through the provider of `dns`.

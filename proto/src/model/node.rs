@@ -270,7 +270,7 @@ impl Node {
 }
 
 impl NodeDescription {
-    /// Whether the host has no socket at Docker's path. Daemons of earlier releases do not report it.
+    /// Whether the host has no socket at Docker's path.
     pub fn lacks_docker_socket(&self) -> bool {
         self.engine_labels.get(DOCKER_SOCKET_LABEL).is_some_and(|has| has == "false")
     }

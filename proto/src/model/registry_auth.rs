@@ -49,7 +49,7 @@ impl Logins {
     }
 
     /// All credentials for a pull, lookup or build, as [`RegistryAuth::candidates`]: the stack's login, the client's
-    /// `own`, the cluster's login. A node of an earlier release sees only the first.
+    /// `own`, the cluster's login.
     pub fn for_registry(&self, stack: &str, registry: &str, own: Option<RegistryAuth>) -> Option<RegistryAuth> {
         let registry = canonical(registry);
         let of = |stack: &str| self.logins.iter().find(|login| login.stack == stack && login.registry == registry);
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(users("shop", "x", None), ["of shop"]);
         assert!(users("blog", "x", None).is_empty() && users("shop", "b.test/x", None).is_empty());
         let whole = logins.for_image(&labels("shop"), "a.test/x", own).unwrap();
-        assert_eq!(user(&whole), "of shop", "an earlier node reads this one");
+        assert_eq!(user(&whole), "of shop");
     }
 
     #[test]

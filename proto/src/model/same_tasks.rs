@@ -145,7 +145,7 @@ mod tests {
         };
         assert!(same_tasks_apart_from_names(&spec("a", "web"), &spec("a", "site")));
         assert!(!same_tasks_apart_from_names(&spec("a", "web"), &spec("b", "web")));
-        assert!(!same_tasks(&spec("a", "web"), &spec("a", "site")), "earlier managers replace them");
+        assert!(!same_tasks(&spec("a", "web"), &spec("a", "site")), "version 1 replaces them");
     }
 
     #[test]

@@ -10,7 +10,7 @@ pub struct StorageReport {
     /// Bytes that are free there.
     pub free: u64,
     pub images: Vec<StoredImage>,
-    /// Bytes of all images, with each layer once; `None` from an earlier release.
+    /// Bytes of all images, with each layer once.
     pub layers_size: Option<u64>,
     pub volumes: Vec<StoredVolume>,
 }

@@ -63,7 +63,7 @@ pub struct Counts {
     pub retries: u64,
     /// Of the responses' bodies.
     pub bytes: u64,
-    /// The paths of the slowest requests, the slowest first. Gateways of 0.5.0 send none.
+    /// The paths of the slowest requests, the slowest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub slowest: Vec<SlowPath>,
 }

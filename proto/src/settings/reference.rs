@@ -107,7 +107,7 @@ fn writer(setting: &Setting) -> &'static str {
         Writer::Admin => "admins",
         Writer::Apply => "`skep apply`",
         Writer::Skep => "skep",
-        Writer::EarlierRelease => "clusters with a manager of 0.3.0 or earlier",
+        Writer::EarlierRelease => "releases up to 0.3.0",
     }
 }
 

@@ -151,7 +151,7 @@ impl<'a> Expansion<'a> {
             return arguments.pop().ok_or_else(|| TemplateError::new(call.at, "a missing value"));
         };
         let arguments: Vec<&Value> = arguments.iter().map(AsRef::as_ref).collect();
-        // Nodes of older releases could not expand a service's template with it.
+        // The templates of Swarm's services lack this function.
         if function == Function::Json && matches!(self.root, Value::Record(_)) {
             return Err(TemplateError::new(call.at, "function \"json\" is not defined"));
         }

@@ -17,7 +17,7 @@ pub const MAX_LOAD_POINTS: usize = 100_000;
 pub struct LoadHistory {
     /// By the name of the service.
     pub services: BTreeMap<String, LoadSeries>,
-    /// What the gateways have answered for their routes, by the name of the service. Nodes of 0.5.0 keep none.
+    /// What the gateways have answered for their routes, by the name of the service.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<String, RequestSeries>,
     pub missing: Vec<MissingNode>,

@@ -42,8 +42,7 @@ pub enum Server {
 }
 
 /// The stored form of a valid URL has a colon after its host, before a port that may be empty (RFC 3986 section 3.2.3).
-/// Earlier releases then read no route of the service at all. Without it they would read the URL as a further route, and
-/// serve the site without its guard.
+/// That tells it from a route that is stored under the same label.
 pub fn stored(url: &str) -> Option<String> {
     let port = match ForwardAuth::parse(url)?.server {
         Server::Service(..) => "",
