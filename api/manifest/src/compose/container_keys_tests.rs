@@ -145,7 +145,7 @@ fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
 }
 
 fn current(observed: Observed) -> Observed {
-    Observed { can_restart_in_place: true, ..observed }
+    observed
 }
 
 /// Whether the written service restarts in place, and its condition.
@@ -298,7 +298,7 @@ fn gpus_become_cdi_devices() {
 #[test]
 fn a_rollback_starts_what_was_stopped() {
     let first = wanted("services: {a: {image: x, restart: always}}");
-    let mut observed = applied(&first, Observed { can_restart_in_place: true, ..Observed::default() });
+    let mut observed = applied(&first, Observed::default());
     observed.stopped.insert("demo_a".into());
     let back = Wanted { is_rollback: true, checkout: None, ..first };
     assert_eq!(written(&plan(&back, &observed, PRUNE))["TaskTemplate"]["ForceUpdate"], 1);

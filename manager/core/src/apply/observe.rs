@@ -31,7 +31,6 @@ pub fn observe(
         unsettled: history.unsettled.clone(),
         held: held(history),
         namespaces: applied_pods(state, wanted),
-        can_restart_in_place: true,
         ..Observed::default()
     };
     let networks = state.networks();

@@ -16,7 +16,7 @@ use super::{Observed, Plan, Step, Wanted};
 /// cluster.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
     let (mut spec, seen) = (spec.clone(), observed.services.get(name).map(|seen| &seen.spec));
-    let is_asked = observed.can_restart_in_place && means_compose(name, of);
+    let is_asked = means_compose(name, of);
     let is_in_place = match seen {
         _ if is_asked && of.directives.converts_life_cycle => true,
         // A revision lists the services that had Compose's life cycle.
@@ -103,7 +103,7 @@ pub(super) fn change(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
         if was_in_place {
             spec.task.restart.clone_from(&of_files.task.restart);
         }
-        set(spec, is_asked && (was_in_place || observed.can_restart_in_place), wanted);
+        set(spec, is_asked, wanted);
         difference.new.adopt(&before, &spec.canonical());
         if spec.task.restarts_in_place && !seen.spec.task.restarts_in_place {
             plan.notes.push(format!(

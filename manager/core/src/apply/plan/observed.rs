@@ -31,8 +31,6 @@ pub struct Observed {
     pub unsettled: BTreeMap<String, ServiceSpec>,
     /// Names of services whose tasks have all failed for good, or that have a container that a client has stopped.
     pub stopped: BTreeSet<String>,
-    /// Whether all nodes can restart containers in place.
-    pub can_restart_in_place: bool,
     /// Names of services whose tasks fail because a directory is missing on their node.
     pub lacks_folder: BTreeSet<String>,
     /// Services whose last update failed and was rolled back by the cluster, with their specs in all revisions.
