@@ -193,21 +193,10 @@ impl Manager {
         let ManagerDeps { listener, connector, ways, clock, remote, stacks, repositories, disk, raft, timing, .. } =
             deps;
         let workers = raft.workers;
-        let runtime = raft_runtime(workers)?;
+        let Consensus { runtime, lock, store, raft, clocks, proposer } =
+            Consensus::start(&config, raft, disk, connector.clone(), clock).await?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
-        let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
-        let sealer = keys.sealer();
-        let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
         let seal = lock.seal();
-        let (replica, store) = Replica::new();
-        let links = Arc::new(RaftLinks { connector: connector.clone(), store: Arc::clone(&store) });
-        let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
-        let raft = Raft::start(raft, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
-
-        let clocks = Clocks::new(clock, Arc::clone(&store));
-        let stamp = Arc::clone(&clocks.cluster);
-        let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
-        let proposer: Arc<dyn Propose> = Arc::new(Proposals(proposer));
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
         parts.spawn(erase(clocks.clone().follow(Arc::clone(&store), stop.clone())));
@@ -471,6 +460,40 @@ impl Drop for Manager {
     fn drop(&mut self) {
         self.stop.cancel();
         self.end_runtime();
+    }
+}
+
+/// The replicated store, and what writes it.
+struct Consensus {
+    runtime: Option<Runtime>,
+    lock: Lock,
+    store: Arc<Store>,
+    raft: Raft,
+    clocks: Clocks,
+    proposer: Arc<dyn Propose>,
+}
+
+impl Consensus {
+    async fn start(
+        config: &Config,
+        settings: RaftConfig,
+        disk: Arc<dyn Disk>,
+        connector: Connector,
+        clock: Clock,
+    ) -> Result<Self, ManagerError> {
+        let runtime = raft_runtime(settings.workers)?;
+        let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
+        let sealer = keys.sealer();
+        let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
+        let (replica, store) = Replica::new();
+        let links = Arc::new(RaftLinks { connector, store: Arc::clone(&store) });
+        let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
+        let raft = Raft::start(settings, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
+
+        let clocks = Clocks::new(clock, Arc::clone(&store));
+        let stamp = Arc::clone(&clocks.cluster);
+        let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
+        Ok(Self { runtime, lock, store, raft, clocks, proposer: Arc::new(Proposals(proposer)) })
     }
 }
 

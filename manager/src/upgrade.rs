@@ -180,7 +180,8 @@ impl Migration {
     async fn execute(&self, steps: Vec<Step>) -> Progress {
         tracing::info!(steps = steps.len(), "migrating the state that an earlier release has stored");
         for (position, step) in steps.into_iter().enumerate() {
-            let progress = match admit(step.into(), &self.state(), &mut rand::rng()) {
+            let admitted = admit(step.into(), &self.state(), &mut rand::rng());
+            let progress = match admitted {
                 Ok(group) => self.commit(group).await,
                 Err(error) => Progress::Refused(error.to_string()),
             };

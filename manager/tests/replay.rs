@@ -40,7 +40,7 @@ fn unpack_manager(archive: &Path, to: &Path) -> std::io::Result<PathBuf> {
 fn replay(root: &Path) -> Result<Arc<State>, Box<dyn std::error::Error>> {
     let certificate = CertificateDer::from_pem_slice(&std::fs::read(root.join("ca/node.pem"))?)?;
     let cluster = Identity::from_certificate(&certificate)?.cluster;
-    let disk: Arc<dyn Disk> = Arc::new(Folder::open(&root.join("raft"))?);
+    let disk: Arc<dyn Disk> = Arc::new(Folder::open(root.join("raft"))?);
     let sealer = Arc::new(DataKeys::open(&*disk, None)?.sealer());
     let (mut replica, store) = Replica::new();
     read_last(&disk, cluster.0.to_be_bytes(), &sealer, &mut replica)?;

@@ -7,8 +7,8 @@ use skep_backend::control::{ControlError, ObjectFilter};
 use skep_backend::release::as_configs::ShownConfig;
 use skep_backend::stacks::Step;
 use skep_core::admission::secrets as admitted;
-use skep_proto::labels::{REVISION_LABEL, STACK_LABEL};
-use skep_proto::model::{Annotations, Config, ConfigId, ConfigSpec, Version};
+use skep_proto::labels::STACK_LABEL;
+use skep_proto::model::{Config, ConfigId, ConfigSpec, Version};
 
 use super::secrets::only_labels;
 use super::{Control, View, lookup};

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use skep_proto::model::ContainerId;
 use skep_proto::model::history::Origin;
 use skep_proto::model::traffic::Counts;

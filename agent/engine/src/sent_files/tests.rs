@@ -91,7 +91,7 @@ impl Volume {
 }
 
 fn compare(files: Files<'_>) -> Ask {
-    let changes = Changes { removed: Vec::new(), entries: listing(files) };
+    let changes = Changes { removed: Default::default(), entries: listing(files) };
     Ask::CompareChanges { base: None, changes, keeps_untracked: false }
 }
 

@@ -203,11 +203,11 @@ impl Inner {
     fn collect_changes(&self, changed: &mut Changed, changes: Changes, subscription: &Subscription<'_>, all: bool) {
         let are_rules_ours = |mut node: MutexGuard<'_, Node>| node.is_last_change_ours(&self.netns);
         // While another task changes the rules, that change may not be ours.
-        let rules = changes.rules && !self.node.try_lock().is_ok_and(are_rules_ours);
+        let rules = changes.rules && !self.node.try_lock().is_some_and(are_rules_ours);
         (changed.node, changed.is_partial) = (changes.links || rules || all, false);
         for (id, cell) in self.switches.all() {
             changed.switches.extend(all.then_some(id));
-            let Ok(mut switch) = cell.try_lock() else {
+            let Some(mut switch) = cell.try_lock() else {
                 changed.is_partial = true;
                 continue;
             };

@@ -41,7 +41,7 @@ use self::{
     handshakes::HandshakeMessage,
     pipeline::Pipeline,
     send::send_messages,
-    shared::{Shared, lock},
+    shared::Shared,
     timer_wakeup::TimerWakeup,
 };
 use crate::{

@@ -144,10 +144,6 @@ fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
     assert_eq!(condition(&plan(&wanted("services: {a: {image: y, restart: always}}"), &earlier, PRUNE)), Value::Null);
 }
 
-fn current(observed: Observed) -> Observed {
-    observed
-}
-
 /// Whether the written service restarts in place, and its condition.
 fn life_cycle(plan: &Plan) -> (bool, String) {
     let mut plan = plan.clone();
@@ -159,7 +155,7 @@ fn life_cycle(plan: &Plan) -> (bool, String) {
 #[test]
 fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
     let first = wanted("services: {a: {image: x}}");
-    let earlier = current(applied(&first, Observed::default()));
+    let earlier = applied(&first, Observed::default());
     assert_eq!(Shown(&plan(&first, &earlier, PRUNE)).to_string(), "stack demo: no changes\n");
     for (file, is_in_place, condition) in [
         ("services: {a: {image: y}}", false, "on-failure"),
@@ -173,16 +169,13 @@ fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
     let asked = wanted("services: {a: {image: x}}\nx-life-cycle: compose");
     assert!(Shown(&plan(&asked, &earlier, PRUNE)).to_string().contains("service demo_a gets Compose's life cycle"));
     let converted = applied(&asked, earlier);
-    assert!(
-        plan(&asked, &current(converted.clone()), PRUNE).is_empty()
-            && plan(&first, &current(converted), PRUNE).is_empty()
-    );
+    assert!(plan(&asked, &converted.clone(), PRUNE).is_empty() && plan(&first, &converted, PRUNE).is_empty());
 }
 
 #[test]
 fn a_new_stack_has_the_life_cycle_of_compose_unless_its_file_asks() {
     let first = wanted("services: {a: {image: x}}");
-    let later = current(applied(&first, current(Observed::default())));
+    let later = applied(&first, Observed::default());
     assert_eq!(Shown(&plan(&first, &later, PRUNE)).to_string(), "stack demo: no changes\n");
     for (file, is_in_place, condition) in [
         ("services: {a: {image: x, scale: 2}}", true, "none"),
@@ -193,7 +186,7 @@ fn a_new_stack_has_the_life_cycle_of_compose_unless_its_file_asks() {
         assert_eq!(life_cycle(&plan(&wanted(file), &later, PRUNE)), (is_in_place, condition.into()), "{file}");
     }
     let asked = wanted("services: {a: {image: x, deploy: {restart_policy: {condition: none}}}}");
-    let of_swarm = current(applied(&asked, current(Observed::default())));
+    let of_swarm = applied(&asked, Observed::default());
     assert_eq!(life_cycle(&plan(&wanted("services: {a: {image: y}}"), &of_swarm, PRUNE)), (true, "none".into()));
 }
 
@@ -207,14 +200,14 @@ fn a_service_with_a_route_or_a_port_is_restarted_and_the_plan_names_the_others_o
         ("image: x, x-route: a.test, restart: 'no'", "none", false),
         ("image: x", "none", true),
     ] {
-        let first = plan(&file(keys), &current(Observed::default()), PRUNE);
+        let first = plan(&file(keys), &Observed::default(), PRUNE);
         assert_eq!((life_cycle(&first), is_noted(&first)), ((true, condition.into()), has_note), "{keys}");
-        let running = current(applied(&file(keys), current(Observed::default())));
+        let running = applied(&file(keys), Observed::default());
         assert!(plan(&file(keys), &running, PRUNE).is_empty(), "{keys}");
         assert!(!is_noted(&plan(&file(&keys.replace("image: x", "image: y")), &running, PRUNE)), "{keys}");
     }
     // Release 0.5.0 did not restart it. That alone is no reason to replace its task.
-    let mut earlier = current(applied(&file("image: x, x-route: a.test"), current(Observed::default())));
+    let mut earlier = applied(&file("image: x, x-route: a.test"), Observed::default());
     let policy = earlier.services.get_mut("demo_a").unwrap().spec.task.restart.get_or_insert_default();
     policy.condition = skep_proto::model::task::RestartCondition::None;
     assert_eq!(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_proto::labels::NETWORK_LABEL;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::AssignmentChange;
-use skep_proto::model::{NetworkId, NodeId, Version};
+use skep_proto::model::{NetworkId, Version};
 
 use crate::dispatcher::store_api::ClusterView;
 
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_node_keeps_its_policies_or_denies_everything_while_their_document_cannot_be_read() {
         let mut world = World::new();
-        let node = world.add_zoned_node("n1", "");
+        world.add_zoned_node("n1", "");
         let network = world.add_network_with("pods", |spec| {
             spec.annotations.labels.insert(NETWORK_LABEL.into(), "true".into());
         });
@@ -83,7 +83,7 @@ mod tests {
         world.add_workload("other/db", 1, |_| {});
         let diff = |sent: &mut SentNamespaces, world: &World| {
             let mut out = Vec::new();
-            sent.diff(&*world.view(), node, &[network].into(), &mut out);
+            sent.diff(&*world.view(), &[network].into(), &mut out);
             Vec::from_iter(out.into_iter().map(|change| match change {
                 AssignmentChange::PutNamespace(namespace) => Arc::unwrap_or_clone(namespace),
                 other => panic!("{other:?}"),

@@ -1,13 +1,9 @@
 //! A member of a StatefulSet runs at most once (Kubernetes, "Force Delete StatefulSet Pods"). A pod that a lease has
 //! frozen does not run.
 
-use std::collections::BTreeSet;
-
 use anyhow::ensure;
 use skep_backend::state::ClusterState;
 use skep_core::view::View;
-use skep_proto::model::TaskId;
-use skep_proto::model::kube::order::Order;
 
 use super::Invariant;
 use crate::machine::Machine;

@@ -10,7 +10,7 @@ use skep_proto::model::container::{Driver, SecretReference};
 use skep_proto::model::document::DOCUMENT_LABEL;
 use skep_proto::model::service::{UpdateConfig, UpdateState};
 use skep_proto::model::{
-    Availability, NetworkSpec, Node, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Task, TaskState, Version,
+    Availability, NetworkSpec, NodeId, NodeRole, NodeSpec, ServiceMode, ServiceSpec, Task, TaskState, Version,
 };
 use tokio::sync::oneshot;
 

@@ -166,7 +166,7 @@ impl Turns {
         if queue.1.random_bool(chance) {
             queue.0.rotate_left(1);
             self.changed.notify_all();
-            drop(self.changed.wait_while(queue, |(jobs, _)| jobs[0] != job));
+            self.changed.wait_while(&mut queue, |(jobs, _)| jobs[0] != job);
         }
     }
 }

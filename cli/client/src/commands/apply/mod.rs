@@ -18,8 +18,6 @@ mod production_dotenv;
 mod wait;
 mod watch;
 
-use std::time::Duration;
-
 use anyhow::{Context, bail, ensure};
 use clap::{ArgAction, Args, ValueEnum};
 use files::FileFlags;

@@ -43,7 +43,7 @@ pub fn add(state: &State, node: NodeId, orders: &mut VolumeOrders) {
             None => orders.primaries.push(primary_order(state, &records)),
         }
     }
-    orders.backups.extend(runs.into_values().filter_map(|records| backup_order(state, &records)));
+    orders.backups.extend(runs.into_values().filter_map(|records| backup_order(state, &records, node)));
     orders.folders = folders(state, node);
 }
 
@@ -92,7 +92,7 @@ fn standby_order(state: &State, records: Vec<&ClusterVolume>, standby: Standby) 
     }
 }
 
-fn backup_order(state: &State, records: &[&ClusterVolume]) -> Option<BackupOrder> {
+fn backup_order(state: &State, records: &[&ClusterVolume], node: NodeId) -> Option<BackupOrder> {
     let run = records[0].backup_run.as_ref()?;
     let expires = !run.requested;
     let volume = |record: &&ClusterVolume| {

@@ -161,7 +161,7 @@ impl World {
             connector,
             clock: Arc::new(now),
             remote: |streams| Arc::new(docker::HttpEngines::new(streams)),
-            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent) },
+            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent), migration: |_, _| Vec::new() },
             repositories: Arc::new(Absent),
             acme: Arc::new(Absent),
             way_in: Arc::new(Absent),
