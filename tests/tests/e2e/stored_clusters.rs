@@ -102,7 +102,25 @@ fn that_of_0_3_0_is_upgraded_without_restarting_a_container() {
 
 fn open(version: &str) {
     let _folder = FOLDER.lock();
-    check(&boot(version, Programs::current()), version);
+    let lab = boot(version, Programs::current());
+    check(&lab, version);
+    wait_for_snapshots(&lab, version);
+}
+
+/// A manager replays only the entries after its snapshot, so the next start replays none that the release has written.
+fn wait_for_snapshots(lab: &Lab, version: &str) {
+    let record = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("releases/{version}.replayed"));
+    let record = std::fs::read_to_string(record).unwrap();
+    let last_entry: u64 = record.split([' ', ',']).nth(1).unwrap().parse().unwrap();
+    let index = |name: &str| name.strip_suffix(".snapshot")?.split_once('-')?.0.parse::<u64>().ok();
+    for manager in ["m1", "m2", "m3"] {
+        eventually("the manager has a snapshot of the migrated state", || {
+            let files = std::fs::read_dir(lab.daemon_root(manager).join("raft"))?.flatten();
+            let latest = files.filter_map(|file| index(file.file_name().to_str()?)).max();
+            ensure!(latest > Some(last_entry), "{manager} has the snapshot {latest:?}");
+            Ok(())
+        });
+    }
 }
 
 fn check(lab: &Lab, version: &str) {
@@ -162,6 +180,7 @@ fn use_stacks(lab: &Lab, version: &str, client: &Programs) -> Vec<Vec<u64>> {
     let has = |release| position(version) >= position(release);
     let blog = "/var/tmp/skep-released/blog";
     let before = settled_processes(lab, version);
+    wait_for_snapshots(lab, version);
     if has("0.3.0") {
         applies_the_site_from_another_checkout(lab);
     } else {
