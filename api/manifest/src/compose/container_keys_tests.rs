@@ -131,6 +131,7 @@ fn services_of_inactive_profiles_stay_with_what_they_use() {
 #[test]
 fn a_service_without_a_policy_gets_the_default_only_with_new_tasks() {
     let condition = |plan: &Plan| written(plan)["TaskTemplate"]["RestartPolicy"]["Condition"].clone();
+    let wanted = |text: &str| wanted(&format!("{text}\nx-life-cycle: swarm"));
     let first = wanted("services: {a: {image: x}}");
     assert_eq!(condition(&plan(&first, &Observed::default(), PRUNE)), "on-failure");
     assert_eq!(
@@ -155,7 +156,9 @@ fn life_cycle(plan: &Plan) -> (bool, String) {
 #[test]
 fn a_stack_with_the_life_cycle_of_swarm_keeps_it_until_its_file_asks() {
     let first = wanted("services: {a: {image: x}}");
-    let earlier = applied(&first, Observed::default());
+    // It has Swarm's life cycle, although its last files did not ask for that.
+    let of_swarm = applied(&wanted("services: {a: {image: x}}\nx-life-cycle: swarm"), Observed::default());
+    let earlier = Observed { last: Some(first.clone()), ..of_swarm };
     assert_eq!(Shown(&plan(&first, &earlier, PRUNE)).to_string(), "stack demo: no changes\n");
     for (file, is_in_place, condition) in [
         ("services: {a: {image: y}}", false, "on-failure"),

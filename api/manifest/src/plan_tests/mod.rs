@@ -74,7 +74,9 @@ fn a_first_apply_creates_and_a_second_does_nothing() {
     assert_eq!(
         Shown(&first).to_string(),
         "+ create network demo_default\n+ create service demo_db\n    image: mysql:8\n    tasks: 1\n\
-         + create service demo_web\n    image: nginx\n    tasks: 2\nstack demo: 3 to create\n"
+         + create service demo_web\n    image: nginx\n    tasks: 2\n\
+         note: without a `restart` key, a crash leaves demo_db and demo_web stopped until the next apply; \
+         `restart: unless-stopped` keeps a service running\nstack demo: 3 to create\n"
     );
     let observed = carried_out(&first, &wanted, Observed::default());
     let second = plan(&wanted, &observed, PRUNE);
@@ -267,7 +269,7 @@ fn a_release_that_the_cluster_rolled_back_is_tried_again_and_manual_changes_stay
 fn start_first_on_a_written_volume_is_noted() {
     let notes = |mount: &str, more: &str| {
         let text = format!(
-            "services: {{db: {{image: x, volumes: ['{mount}'], deploy: {{{more} update_config: {{order: start-first}}}}}}}}
+            "services: {{db: {{image: x, restart: always, volumes: ['{mount}'], deploy: {{{more} update_config: {{order: start-first}}}}}}}}
 volumes: {{data: {{}}}}"
         );
         plan(&wanted(&text), &Observed::default(), PRUNE).notes

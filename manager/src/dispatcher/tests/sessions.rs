@@ -128,11 +128,14 @@ async fn a_promotion_renews_the_certificate_at_once_and_a_demotion_after_leaving
     let manager = Some(node::ManagerMembership { raft_id: 4, address: "10.0.0.1:2377".parse().unwrap() });
     w.store.put_node(promoted(manager));
     assert!(matches!(agent.next().await, Some(ManagerMessage::Managers(_))));
+    // A manager is a peer that serves the API.
+    assert!(matches!(agent.next().await, Some(ManagerMessage::Assignments(_))));
     w.store.put_node(Node { manager, ..node(1) });
     assert!(timeout(Duration::from_secs(1), agent.next()).await.is_err(), "still in the Raft group");
     w.store.put_node(node(1));
-    assert!(matches!(agent.next().await, Some(ManagerMessage::Managers(_))));
-    assert_eq!(agent.next().await, Some(ManagerMessage::RenewCertificate { role: NodeRole::Worker }));
+    let renewal = ManagerMessage::RenewCertificate { role: NodeRole::Worker };
+    let sent = [agent.next().await, agent.next().await, agent.next().await];
+    assert!(matches!(sent[0], Some(ManagerMessage::Managers(_))) && sent.contains(&Some(renewal)), "{sent:?}");
 }
 
 #[tokio::test(start_paused = true)]

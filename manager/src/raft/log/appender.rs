@@ -250,7 +250,7 @@ impl Appender {
             return Ok(());
         }
         self.tail.file.sync()?;
-        if !self.is_marked {
+        if !self.is_marked && self.sequence > 0 {
             // The log works without the mark, and the next flush tries again.
             self.is_marked = self.disk.create(segment::BEGUN).is_ok();
         }

@@ -84,7 +84,9 @@ mod tests {
     use super::*;
 
     fn task(state: &str, slot: u64, code: i64) -> Task {
-        let status = json!({"State": state, "Err": "task: non-zero exit (64)", "ContainerStatus": {"ExitCode": code}});
+        let mut status =
+            json!({"State": state, "Err": "task: non-zero exit (64)", "ContainerStatus": {"ExitCode": code}});
+        status["Reason"] = json!({"Code": "Exited", "ExitCode": 64, "IsOutOfMemory": false, "Detail": ""});
         from_value(json!({"Slot": slot, "Status": status})).unwrap()
     }
 
