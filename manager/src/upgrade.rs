@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use skep_backend::ControlError;
 use skep_backend::stacks::Step;
 use skep_backend::state::ClusterState;
+use skep_core::admission::refusal::to_control_error;
 use skep_core::admission::steps::admit;
 use skep_core::view::View;
 use skep_io::thread::Workers;
@@ -26,7 +28,7 @@ use crate::store::{Change, Group, Outcome, Propose, ProposeError, State, Store};
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a round that has changed nothing.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Rounds in a row in which the same state refuses every step, before the rest is left as it is.
+/// Rounds in a row whose first step is refused, before the rest is left as it is.
 const REFUSED_ROUNDS: u32 = 20;
 
 /// Returns the next transactions of the migration; none once the state has only today's forms.
@@ -75,9 +77,20 @@ enum Work {
 #[derive(Debug, PartialEq, Eq)]
 enum Progress {
     Applied,
-    /// The other managers have not answered.
+    /// Another manager has changed the state since the plan, or the other managers have not answered.
     Unknown,
     Refused(String),
+}
+
+impl Progress {
+    fn of_refusal(error: &ControlError) -> Self {
+        match error {
+            ControlError::OutOfSequence | ControlError::NameConflict(_) | ControlError::NotFound { .. } => {
+                Self::Unknown
+            }
+            other => Self::Refused(other.to_string()),
+        }
+    }
 }
 
 impl Migration {
@@ -149,6 +162,7 @@ impl Migration {
     fn is_led_by_previous_release(&self) -> bool {
         let state = self.store.view();
         let leader = self.raft.leader().borrow().as_ref().map(|leader| leader.id);
+        let leader = leader.filter(|leader| *leader != self.raft.id());
         let Some(leader) = leader.and_then(|leader| record_of(&state, leader)) else { return false };
         leader.description.cluster_version < CLUSTER_VERSION && !is_outdated(&leader.description.engine_version)
     }
@@ -183,7 +197,7 @@ impl Migration {
             let admitted = admit(step.into(), &self.state(), &mut rand::rng());
             let progress = match admitted {
                 Ok(group) => self.commit(group).await,
-                Err(error) => Progress::Refused(error.to_string()),
+                Err(error) => Progress::of_refusal(&error),
             };
             if progress != Progress::Applied {
                 return if position == 0 { progress } else { Progress::Applied };
@@ -195,7 +209,7 @@ impl Migration {
     async fn commit(&self, group: Group) -> Progress {
         match self.proposer.propose(group).await {
             Ok(Outcome::Applied { .. }) => Progress::Applied,
-            Ok(Outcome::Refused(refusal)) => Progress::Refused(refusal.to_string()),
+            Ok(Outcome::Refused(refusal)) => Progress::of_refusal(&to_control_error(refusal)),
             Err(ProposeError::Refused(reason)) => Progress::Refused(reason),
             Err(ProposeError::NoLeader | ProposeError::Timeout) => Progress::Unknown,
         }
