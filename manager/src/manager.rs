@@ -170,7 +170,7 @@ pub struct Manager {
     seal: watch::Receiver<Option<[u8; 32]>>,
     stop: CancellationToken,
     parts: Mutex<JoinSet<()>>,
-    runtime: Mutex<Option<Runtime>>,
+    runtime: Mutex<RaftRuntime>,
 }
 
 impl Manager {
@@ -444,28 +444,19 @@ impl Manager {
             tracing::warn!("parts of the manager did not stop in time");
         }
         self.raft.shutdown().await;
-        self.end_runtime();
-    }
-
-    /// Ends the runtime without waiting: dropping it would wait for its tasks, which is not allowed in async code.
-    fn end_runtime(&self) {
-        let runtime = self.runtime.lock().take();
-        if let Some(runtime) = runtime {
-            runtime.shutdown_background();
-        }
+        self.runtime.lock().end();
     }
 }
 
 impl Drop for Manager {
     fn drop(&mut self) {
         self.stop.cancel();
-        self.end_runtime();
     }
 }
 
 /// The replicated store, and what writes it.
 struct Consensus {
-    runtime: Option<Runtime>,
+    runtime: RaftRuntime,
     lock: Lock,
     store: Arc<Store>,
     raft: Raft,
@@ -481,13 +472,13 @@ impl Consensus {
         connector: Connector,
         clock: Clock,
     ) -> Result<Self, ManagerError> {
-        let runtime = raft_runtime(settings.workers)?;
+        let runtime = RaftRuntime(raft_runtime(settings.workers)?);
         let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
         let sealer = keys.sealer();
         let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
         let (replica, store) = Replica::new();
         let links = Arc::new(RaftLinks { connector, store: Arc::clone(&store) });
-        let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
+        let handle = runtime.0.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
         let raft = Raft::start(settings, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
 
         let clocks = Clocks::new(clock, Arc::clone(&store));
@@ -499,6 +490,23 @@ impl Consensus {
 
 fn is_manager(store: Arc<Store>) -> impl Fn(SocketAddr) -> bool {
     move |address| store.view().managers().any(|node| node.manager.is_some_and(|manager| manager.address == address))
+}
+
+/// Ends without waiting for its tasks, also after a failed start. Dropping a runtime waits, which panics in async code.
+struct RaftRuntime(Option<Runtime>);
+
+impl RaftRuntime {
+    fn end(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Drop for RaftRuntime {
+    fn drop(&mut self) {
+        self.end();
+    }
 }
 
 /// Raft's own threads, unless all work stays in the calling runtime.

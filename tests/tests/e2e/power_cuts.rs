@@ -104,6 +104,23 @@ fn what_a_damaged_record_has_lost_is_a_finding_until_its_advice_is_followed() {
     assert!(routes.contains("10.99.0.0/24"), "{routes}");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_manager_with_a_wiped_log_says_so_and_runs_its_plain_containers() {
+    let lab = Lab::up(1, 0, &[]);
+    lab.docker("m1", "run -d --name kept --restart always skep/whoami:latest").unwrap();
+    lab.lab("power-off m1").unwrap();
+    fill_with_zeros(&lab.daemon_root("m1").join("raft/00000000.log"));
+    lab.lab("start m1").unwrap();
+    eventually("the daemon names the damage, and the container runs", || {
+        let error = lab.docker("m1", "info --format {{.Swarm.Error}}")?;
+        ensure!(error.contains("the raft log is damaged"), "{error}");
+        ensure!(lab.docker("m1", "inspect --format {{.State.Running}} kept")?.trim() == "true");
+        Ok(())
+    });
+    lab.docker("m1", "swarm leave --force").unwrap();
+}
+
 fn fill_with_zeros(path: &Path) {
     let size = fs::read(path).unwrap().len();
     fs::write(path, vec![0; size]).unwrap();

@@ -243,15 +243,20 @@ fn applies_the_site_from_another_checkout(lab: &Lab) {
     assert_eq!(notes["Spec"]["Storage"]["Nodes"], serde_json::json!([node["ID"]]));
 }
 
+/// The volume's schedule may have added a backup since the cluster was opened.
 fn restores_the_volume(lab: &Lab) {
-    for (copy, from) in [("from_backup", "--node m3"), ("from_snapshot", "--from first")] {
-        lab.skep("m1", &format!("volume restore site_data {from} --as {copy}")).unwrap();
-        let folder = lab.docker("m3", &["volume", "inspect", "--format", "{{.Mountpoint}}", copy]).unwrap();
-        assert_eq!(std::fs::read_to_string(Path::new(folder.trim()).join("row")).unwrap().trim(), "backed-up");
-    }
+    let restored_row = |from: &str, options: &str| {
+        let copy = format!("from_{from}");
+        lab.skep("m1", &format!("volume restore site_data --from {from} --as {copy} {options}")).unwrap();
+        let folder = lab.docker("m3", &["volume", "inspect", "--format", "{{.Mountpoint}}", &copy]).unwrap();
+        std::fs::read_to_string(Path::new(folder.trim()).join("row")).unwrap().trim().to_owned()
+    };
+    assert_eq!(restored_row("first", ""), "backed-up");
+    let backups = lab.skep("m1", "volume backup ls site_data --format {{.ID}}").unwrap();
+    let rows: Vec<String> = backups.lines().map(|id| restored_row(id, "--node m3")).collect();
+    assert!(rows.iter().any(|row| row == "backed-up"), "{rows:?}");
 }
 
-/// The stored variables complete the same file, so nothing changes.
 fn applies_the_environments(lab: &Lab) {
     let services = ["desk_db", "desk_web", "desk-staging_db", "desk-staging_web"];
     let tasks = || services.map(|service| lab.running("m1", service));

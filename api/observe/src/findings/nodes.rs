@@ -6,6 +6,7 @@ use skep_proto::command_line::quote;
 use skep_proto::model::Timestamp;
 use skep_proto::model::doctor::Outcome;
 use skep_proto::model::finding::{Advice, Code, Finding, Object};
+use skep_proto::model::version::OLDEST_RELEASE;
 
 use super::about_node;
 use crate::overview::{NodeOverview, Overview};
@@ -58,6 +59,10 @@ pub fn no_leader(reachable: Option<&str>) -> Finding {
         advice: vec![
             // One text, since `skep top` shows only the first.
             Advice::text(&format!("Try another manager first: this one may be cut off. {BRING_BACK}")),
+            Advice::command(
+                &format!("If other managers run a release before {OLDEST_RELEASE}, complete the upgrade"),
+                "skep cluster upgrade",
+            ),
             Advice::command(
                 "Only if they are lost for good, continue without them",
                 "skep swarm init --force-new-cluster",

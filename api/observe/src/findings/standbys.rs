@@ -43,15 +43,12 @@ fn find(overview: &Overview, record: &ClusterVolume) -> Vec<Finding> {
     } else {
         orphaned(overview, record)
     };
-    [
-        failed_recovery(overview, record).or_else(|| blocked(overview, record)),
-        standby,
-        damaged(overview, record),
-        no_backup(record),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    let mut found = Vec::new();
+    found.extend(failed_recovery(overview, record).or_else(|| blocked(overview, record)));
+    found.extend(standby);
+    found.extend(record.standbys.iter().filter_map(|standby| damaged(overview, record, standby)));
+    found.extend(no_backup(record));
+    found
 }
 
 /// The trouble of a spare standby is only a warning while the required ones are current.
@@ -180,13 +177,10 @@ fn behind(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Opt
     })
 }
 
-/// The worst of the differences that its standbys report.
-fn damaged(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
-    let reported = record.standbys.iter().filter_map(|standby| {
-        let node = overview.node_of(standby.node)?;
-        Some((node.name(), node.difference(standby)?))
-    });
-    let (node, difference) = reported.max_by_key(|(_, difference)| (!difference.is_repaired, difference.at))?;
+fn damaged(overview: &Overview, record: &ClusterVolume, standby: &Standby) -> Option<Finding> {
+    let node = overview.node_of(standby.node)?;
+    let difference = node.difference(standby)?;
+    let node = node.name();
     let (outcome, state, cause) = match difference.is_repaired {
         true => (Outcome::Warning, "was damaged", "A round has repaired it. This finding ends a day after the damage."),
         false => (Outcome::Failed, "is damaged", "It does not take over by itself until a round has repaired it."),
@@ -200,7 +194,7 @@ fn damaged(overview: &Overview, record: &ClusterVolume) -> Option<Finding> {
             record.owner_name
         ))],
         since: difference.at,
-        ..about_volume(Code::CopyDamaged, record.name(), "damage")
+        ..about_volume(Code::CopyDamaged, record.name(), &format!("damage-{node}"))
     })
 }
 

@@ -3,6 +3,7 @@
 use skep_proto::command_line::quote;
 use skep_proto::model::action::Action;
 use skep_proto::model::finding::Advice;
+use skep_proto::model::standby::Standby;
 use skep_proto::model::status::{Filter, Rejections, VolumeProblem};
 use skep_proto::model::{Availability, ClusterVolume, NodeState};
 
@@ -142,8 +143,18 @@ pub fn recoveries(overview: &Overview, record: &ClusterVolume) -> Vec<Advice> {
         let text = format!("If node {} is off, and not only cut off, {text}", record.owner_name);
         Advice::command(&text, format!("{command} --node-is-off"))
     };
+    let is_damaged = |standby: &Standby| {
+        let difference = overview.node_of(standby.node).and_then(|node| node.difference(standby));
+        difference.is_some_and(|difference| !difference.is_repaired)
+    };
     let failover = (!record.standbys.is_empty()).then(|| {
-        advise("continue on the standby, which lacks the last writes", "failover", may_run && !record.is_leased)
+        let must_be_off = may_run && !record.is_leased;
+        if !record.standbys.iter().all(is_damaged) {
+            return advise("continue on the standby, which lacks the last writes", "failover", must_be_off);
+        }
+        let mut advice = advise("continue on a damaged copy, and check its data", "failover", must_be_off);
+        advice.command += " --accept-loss";
+        advice
     });
     let restore = record.backups.iter().flat_map(|history| &history.last).map(|last| {
         let age = age_in_words(overview.now.since(last.at));
@@ -155,7 +166,6 @@ pub fn recoveries(overview: &Overview, record: &ClusterVolume) -> Vec<Advice> {
 #[cfg(test)]
 mod tests {
     use skep_proto::model::backup::{BackupHistory, SavedBackup};
-    use skep_proto::model::standby::Standby;
     use skep_proto::model::status::{FilterCount, NodeNames};
 
     use super::*;

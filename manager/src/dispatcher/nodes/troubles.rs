@@ -113,7 +113,7 @@ impl Troubles {
                 ),
                 Refusal::Outdated => Check::failed(
                     "release",
-                    format!("it refuses {who}, which runs a release before {OLDEST_RELEASE}"),
+                    format!("it refuses {who}, for running a release before {OLDEST_RELEASE}"),
                     "run `skep cluster upgrade`, or replace the programs there and restart the daemon",
                 ),
             })

@@ -168,7 +168,10 @@ impl AgentSession {
     }
 
     async fn dismiss(&self, why: Refusal, outbound: &mut dyn Outbound) -> Ended {
-        self.serving.troubles.lock().refuse(self.peer.node, why, self.address, Instant::now());
+        // Only the leader learns when the node is accepted later.
+        if self.serving.leads() {
+            self.serving.troubles.lock().refuse(self.peer.node, why, self.address, Instant::now());
+        }
         let _ = send(&self.serving, outbound, ManagerMessage::Dismissed { reason: why.to_string() }).await;
         Ended::Refused(why)
     }

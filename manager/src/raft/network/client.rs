@@ -85,7 +85,7 @@ impl Link {
         let request = self.links.request(self.target, message);
         match tokio::time::timeout(limit, call(client, request)).await {
             Ok(answer) => {
-                let answer = answer.map_err(|status| refused(&status))?;
+                let answer = answer.map_err(|status| refused(&self.links.explain(self.target, status)))?;
                 self.links.record_answer(self.target);
                 Ok(answer.into_inner())
             }

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use skep_proto::model::version::{CLUSTER_VERSION, Outdated};
+use skep_proto::model::version::{CLUSTER_VERSION, OLDEST_RELEASE, Outdated};
 use skep_rpc::raft::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::Status;
@@ -155,6 +155,16 @@ impl Links {
         }
         metadata.insert(CLUSTER, MetadataValue::try_from(cluster).expect("hexadecimal digits are valid metadata"));
         request
+    }
+
+    /// Replaces the answer of a member that is still outdated, which is about another cluster.
+    fn explain(&self, member: RaftId, refusal: Status) -> Status {
+        if refusal.code() != tonic::Code::FailedPrecondition || !self.connector.was_outdated(member) {
+            return refusal;
+        }
+        Status::failed_precondition(format!(
+            "that manager runs a release before {OLDEST_RELEASE}: upgrade all nodes, as with `skep cluster upgrade`"
+        ))
     }
 
     /// Refuses the call of a member whose release is too old.

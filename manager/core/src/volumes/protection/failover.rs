@@ -33,8 +33,14 @@ const FLAPPING: Duration = Duration::from_secs(120);
 struct Candidate {
     lacks_room: bool,
     is_damaged: bool,
+    /// A copy that was repaired in the last day counts as a round older, since its disk may damage it again.
+    weighted_age: Duration,
     age: Duration,
     node: NodeId,
+}
+
+fn was_damaged(report: &TransferReport) -> bool {
+    report.check.as_ref().is_some_and(|check| check.difference.is_some())
 }
 
 pub(super) fn request(
@@ -178,6 +184,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
             Ok(age) => usable.push(Candidate {
                 lacks_room: !(recovery.requested || can_run(round, node.id, &tasks)),
                 is_damaged: report.is_some_and(|report| report.damage().is_some()),
+                weighted_age: if report.is_some_and(was_damaged) { age + first.protection().interval } else { age },
                 age,
                 node: node.id,
             }),

@@ -112,8 +112,12 @@ fn a_second_standby_takes_over_right_after_a_failover_once_the_new_owner_has_ans
 
 /// The standby is fenced, and has a damaged copy that is a second old.
 fn offers_damaged_copy(world: &mut World, node: &str) {
+    offers_copy_with_difference(world, node, false);
+}
+
+fn offers_copy_with_difference(world: &mut World, node: &str, is_repaired: bool) {
     let order = world.orders(node).standbys.remove(0);
-    let difference = Some(CopyDifference { at: world.now, what: "table is missing".into(), is_repaired: false });
+    let difference = Some(CopyDifference { at: world.now, what: "table is missing".into(), is_repaired });
     let report = TransferReport {
         copy: Some(copy(order.epoch, order.epoch, Duration::from_secs(1), Duration::ZERO)),
         check: Some(CopyCheck { verified_at: None, difference }),
@@ -145,6 +149,17 @@ fn an_older_sound_copy_goes_before_a_damaged_one_also_with_consent() {
         offers_damaged_copy(&mut world, "n2");
         world.is_fenced("n3", MINUTE);
         assert_eq!(["n2", "n3"].map(|node| world.orders(node).standbys[0].is_promoted), [false, true]);
+    }
+}
+
+#[test]
+fn a_repaired_copy_takes_over_only_if_it_is_more_than_a_round_newer() {
+    for (sound_age, promoted) in [(5, [false, true]), (60, [true, false])] {
+        let (mut world, _) = protected("skep.standby=2;skep.failover=auto");
+        world.set_state("n1", NodeState::Down);
+        offers_copy_with_difference(&mut world, "n2", true);
+        world.is_fenced("n3", Duration::from_secs(sound_age));
+        assert_eq!(["n2", "n3"].map(|node| world.orders(node).standbys[0].is_promoted), promoted);
     }
 }
 
