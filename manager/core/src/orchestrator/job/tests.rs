@@ -174,7 +174,8 @@ proptest! {
             }
         }
         for _ in 0..=total {
-            world.pass(Duration::from_secs(1));
+            // The longest pause after failures in a row.
+            world.pass(Duration::from_mins(5));
             complete_all(&mut world, id);
         }
         let done = completed(&world, id);
