@@ -30,9 +30,9 @@ use skep_network::netd;
 use skep_proto::labels::IPV6_LABEL;
 use skep_proto::labels::{PINNED_LABEL, SCRATCH_LABEL};
 use skep_proto::model::engine::Volume;
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::protection;
 use skep_proto::model::task::Platform;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::volume::MAX_REPORTED;
 use skep_proto::model::volume::VolumeLabels;
 use skep_proto::model::{Labels, NodeDescription, NodeId};
@@ -284,14 +284,12 @@ pub async fn open_containers(config: &Config) -> anyhow::Result<Containers> {
 pub async fn start_netd(config: &Config, program: PathBuf) -> anyhow::Result<netd::Client> {
     let mut settings = netd::ClientConfig::new(config.root.join("network").join("netd"), program);
     let outside = detached_cgroup::create(&config.cgroup_parent).context("creating a cgroup beside the daemon's")?;
-    if let Some(dir) = &outside {
+    if let Some(dir) = outside {
         settings.args = vec!["--cgroup".into(), dir.into()];
     }
     let client = netd::Client::start(settings).await.context("starting the name server (skep net)")?;
-    if let Some(dir) = outside {
-        // A name server that an earlier release started is still in the unit.
-        detached_cgroup::add(&dir, client.process_id().await?)
-            .context("moving the name server out of the daemon's unit")?;
+    if let Err(error) = client.replace_if_outdated().await {
+        tracing::warn!(error = %skep_proto::chain(&error), "cannot replace the name server, which continues to serve");
     }
     Ok(client)
 }

@@ -8,10 +8,11 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use skep_backend::control::ClusterCounts;
 use skep_backend::events::EventLog;
 use skep_backend::protection::Repositories;
@@ -20,10 +21,10 @@ use skep_identity::Connector;
 use skep_io::task::erase;
 use skep_io::thread::Workers;
 use skep_proto::model::Clock;
-use skep_proto::model::feature::Feature;
+use skep_proto::model::version::OLDEST_VERSION;
 use skep_proto::model::{Cluster, ClusterId, Node, NodeId};
 use tokio::runtime::{Handle, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +52,7 @@ use crate::rpc::server::{Listener, Server};
 use crate::rpc::tunnel::Tunnel;
 use crate::stacks::StackParts;
 use crate::store::{Change, Codec, Group, Outcome, Proposals, Propose, ProposeError, Replica, State, Store};
+use crate::upgrade::Migration;
 
 /// Threads of Raft's own runtime. More threads make single writes slower.
 const RAFT_THREADS: usize = 2;
@@ -168,7 +170,7 @@ pub struct Manager {
     seal: watch::Receiver<Option<[u8; 32]>>,
     stop: CancellationToken,
     parts: Mutex<JoinSet<()>>,
-    runtime: Mutex<Option<Runtime>>,
+    runtime: Mutex<RaftRuntime>,
 }
 
 impl Manager {
@@ -191,21 +193,10 @@ impl Manager {
         let ManagerDeps { listener, connector, ways, clock, remote, stacks, repositories, disk, raft, timing, .. } =
             deps;
         let workers = raft.workers;
-        let runtime = raft_runtime(workers)?;
+        let Consensus { runtime, lock, store, raft, clocks, proposer } =
+            Consensus::start(&config, raft, disk, connector.clone(), clock).await?;
         let at = |source| ManagerError::Directory { dir: config.dir.clone(), source };
-        let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
-        let sealer = keys.sealer();
-        let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
         let seal = lock.seal();
-        let (replica, store) = Replica::new();
-        let links = Arc::new(RaftLinks(connector.clone()));
-        let handle = runtime.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
-        let raft = Raft::start(raft, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
-
-        let clocks = Clocks::new(clock, Arc::clone(&store));
-        let stamp = Arc::clone(&clocks.cluster);
-        let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
-        let proposer: Arc<dyn Propose> = Arc::new(Proposals(proposer));
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
         parts.spawn(erase(clocks.clone().follow(Arc::clone(&store), stop.clone())));
@@ -228,10 +219,21 @@ impl Manager {
         live.revoked().replace(store.view().removed_nodes());
         let events = Arc::new(EventLog::open(config.dir.join(EVENTS)).map_err(at)?);
         let grants = Arc::<Grants>::default();
-        let control = Arc::new(Control::new(Parts {
+        let migration = Arc::new(Migration {
             store: Arc::clone(&store),
             raft: raft.clone(),
             proposer: Arc::clone(&proposer),
+            clocks: clocks.clone(),
+            workers,
+            next_steps: stacks.migration,
+            done: SetOnce::new(),
+        });
+        parts.spawn(erase(Arc::clone(&migration).follow(stop.clone())));
+        let control = Arc::new(Control::new(Parts {
+            store: Arc::clone(&store),
+            raft: raft.clone(),
+            proposer: Arc::clone(&migration) as Arc<_>,
+            migration: Arc::clone(&migration),
             membership: Arc::clone(&membership),
             streams: Arc::new(streams.clone()),
             remote: remote(Arc::new(streams.clone())),
@@ -268,6 +270,7 @@ impl Manager {
             clocks,
             control: Arc::clone(&control),
             stacks,
+            migration,
             grants,
             workers,
             dispatcher: Arc::clone(&dispatcher),
@@ -293,7 +296,7 @@ impl Manager {
     async fn create_cluster(
         &self,
         config: &Config,
-        new: NewCluster,
+        mut new: NewCluster,
         proposer: &dyn Propose,
     ) -> Result<(), ManagerError> {
         if !self.raft.is_initialized().await? {
@@ -308,6 +311,8 @@ impl Manager {
         if self.store.view().cluster().is_some() {
             return Ok(());
         }
+        // Until the node has described itself.
+        new.node.description.cluster_version = OLDEST_VERSION;
         let records = vec![Change::create(&new.cluster), Change::create(&new.node)];
         match proposer.propose(Group::from(records)).await {
             Ok(Outcome::Applied { .. }) => Ok(()),
@@ -433,33 +438,75 @@ impl Manager {
     /// Stops the manager. The cluster continues without it.
     pub async fn stop(&self) {
         self.stop.cancel();
-        let mut parts = std::mem::take(&mut *self.parts.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut parts = std::mem::take(&mut *self.parts.lock());
         let ended = async { while parts.join_next().await.is_some() {} };
         if tokio::time::timeout(GRACE, ended).await.is_err() {
             tracing::warn!("parts of the manager did not stop in time");
         }
         self.raft.shutdown().await;
-        self.end_runtime();
-    }
-
-    /// Ends the runtime without waiting: dropping it would wait for its tasks, which is not allowed in async code.
-    fn end_runtime(&self) {
-        let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(runtime) = runtime {
-            runtime.shutdown_background();
-        }
+        self.runtime.lock().end();
     }
 }
 
 impl Drop for Manager {
     fn drop(&mut self) {
         self.stop.cancel();
-        self.end_runtime();
+    }
+}
+
+/// The replicated store, and what writes it.
+struct Consensus {
+    runtime: RaftRuntime,
+    lock: Lock,
+    store: Arc<Store>,
+    raft: Raft,
+    clocks: Clocks,
+    proposer: Arc<dyn Propose>,
+}
+
+impl Consensus {
+    async fn start(
+        config: &Config,
+        settings: RaftConfig,
+        disk: Arc<dyn Disk>,
+        connector: Connector,
+        clock: Clock,
+    ) -> Result<Self, ManagerError> {
+        let runtime = RaftRuntime(raft_runtime(settings.workers)?);
+        let keys = DataKeys::open(&*disk, config.unlock.as_ref())?;
+        let sealer = keys.sealer();
+        let lock = Lock::new(keys, Arc::clone(&disk), config.unlock.clone());
+        let (replica, store) = Replica::new();
+        let links = Arc::new(RaftLinks { connector, store: Arc::clone(&store) });
+        let handle = runtime.0.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone());
+        let raft = Raft::start(settings, disk, Arc::new(sealer), Box::new(replica), links, handle).await?;
+
+        let clocks = Clocks::new(clock, Arc::clone(&store));
+        let stamp = Arc::clone(&clocks.cluster);
+        let proposer = Proposer::start(&raft, Arc::new(Codec { proposer: config.node }), stamp, Limits::default());
+        Ok(Self { runtime, lock, store, raft, clocks, proposer: Arc::new(Proposals(proposer)) })
     }
 }
 
 fn is_manager(store: Arc<Store>) -> impl Fn(SocketAddr) -> bool {
     move |address| store.view().managers().any(|node| node.manager.is_some_and(|manager| manager.address == address))
+}
+
+/// Ends without waiting for its tasks, also after a failed start. Dropping a runtime waits, which panics in async code.
+struct RaftRuntime(Option<Runtime>);
+
+impl RaftRuntime {
+    fn end(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl Drop for RaftRuntime {
+    fn drop(&mut self) {
+        self.end();
+    }
 }
 
 /// Raft's own threads, unless all work stays in the calling runtime.
@@ -483,9 +530,7 @@ async fn apply_raft_settings(store: Arc<Store>, raft: Raft, stop: CancellationTo
     loop {
         if let Some(cluster) = state.cluster() {
             raft.retention().set(cluster.spec.snapshot_interval, cluster.spec.keep_old_snapshots);
-            // Managers of earlier releases expect the default heartbeats.
-            let ticks = Ticks { heartbeat: cluster.spec.heartbeat_tick, election: cluster.spec.election_tick };
-            raft.set_ticks(if !state.supports(Feature::SilentNodes) { Ticks::default() } else { ticks });
+            raft.set_ticks(Ticks { heartbeat: cluster.spec.heartbeat_tick, election: cluster.spec.election_tick });
         }
         state = tokio::select! {
             () = stop.cancelled() => return,

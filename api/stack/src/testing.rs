@@ -32,7 +32,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new() -> Self {
-        Self::of(World::new().nodes(1).upgraded().with_manager())
+        Self::of(World::new().nodes(1).with_manager())
     }
 
     pub fn of(mut world: World) -> Self {
@@ -42,11 +42,6 @@ impl Cluster {
 
     pub fn under_new_leader(&self) -> Self {
         Self::of(self.world.under_new_leader())
-    }
-
-    pub fn set_manager_version(&mut self, version: u32) {
-        let manager = self.state().nodes().into_iter().find(|node| node.manager.is_some()).unwrap();
-        self.world.update_node(manager.id, |node| node.description.cluster_version = version);
     }
 
     pub fn state(&self) -> Arc<dyn ClusterState> {

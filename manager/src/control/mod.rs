@@ -74,6 +74,7 @@ use crate::leases::Grants;
 use crate::membership::Membership;
 use crate::raft::{Raft, RaftError};
 use crate::store::{Change, Group, Outcome, Propose, ProposeError, Refusal, State, Store};
+use crate::upgrade::Migration;
 
 pub use attachment_service::AttachmentService;
 pub use attachments::{AttachError, AttachRequest, Attachment};
@@ -101,6 +102,7 @@ pub struct Parts {
     pub store: Arc<Store>,
     pub raft: Raft,
     pub proposer: Arc<dyn Propose>,
+    pub migration: Arc<Migration>,
     pub membership: Arc<Membership>,
     pub streams: Arc<dyn EngineStreams>,
     pub remote: Arc<dyn RemoteImages>,
@@ -122,7 +124,7 @@ pub struct Control {
     /// Transactions that create networks take turns, since all would choose the next free subnet.
     subnets: Arc<tokio::sync::Mutex<()>>,
     /// When the last barrier that succeeded had begun.
-    confirmed: Arc<std::sync::Mutex<Option<Instant>>>,
+    confirmed: Arc<parking_lot::Mutex<Option<Instant>>>,
 }
 
 struct AllReadings {
@@ -197,12 +199,13 @@ impl Control {
             RaftError::Timeout(_) => ControlError::Timeout,
             _ => ControlError::NoLeader,
         })?;
+        self.parts.migration.wait().await.map_err(from_proposal)?;
         *self.confirmed() = Some(began);
         Ok(self.local_state())
     }
 
-    fn confirmed(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
-        self.confirmed.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn confirmed(&self) -> parking_lot::MutexGuard<'_, Option<Instant>> {
+        self.confirmed.lock()
     }
 
     async fn change(&self, change: Change) -> Result<(), ControlError> {

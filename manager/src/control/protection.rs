@@ -16,7 +16,6 @@ use skep_proto::model::backup::{
     BackupHistory, BackupList, BackupRequest, BackupTarget, NewTarget, Place, RepositoryAccess, STATE_REPOSITORY,
     SavedBackup, StateBackupRequest, repository_of,
 };
-use skep_proto::model::feature::Feature;
 use skep_proto::model::protection::is_name;
 use skep_proto::model::recovery::RecoveryRequest;
 use skep_proto::model::repository::{Confidential, Removal};
@@ -101,8 +100,7 @@ impl Protect for Control {
         }
         let access = repository(&state, volume, target)?;
         self.check_not_part(&access, id).await?;
-        let all_nodes_lock = state.nodes().values().all(|node| node.supports(Feature::CheckedBackups));
-        let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume), all_nodes_lock };
+        let removal = Removal { id: id.to_owned(), latest: latest_backup(&state, volume) };
         self.parts.repositories.remove(&access, removal).await.map_err(ControlError::FailedPrecondition)?;
         self.forget_backup(id).await
     }
@@ -221,7 +219,9 @@ fn describe(state: &State, new: &NewTarget) -> Result<BackupTarget, ControlError
     let keys = match (&*new.secret, &*new.keys.0) {
         ("", keys) => keys.to_owned(),
         (name, "") => {
-            String::from_utf8_lossy(&lookup::find(state.secrets(), "secret", name, |_| true)?.spec.data.0).into()
+            let secret = lookup::find(state.secrets(), "secret", name, |_| true)?;
+            skep_proto::text::decode(&secret.spec.data.0)
+                .map_err(|why| ControlError::InvalidArgument(format!("the secret {name}: {why}")))?
         }
         _ => return Err(ControlError::InvalidArgument("give the keys or a secret, not both".into())),
     };

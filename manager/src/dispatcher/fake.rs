@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
+use parking_lot::Mutex;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::network::NetworkSpec;
 use skep_proto::model::service::{Endpoint, EndpointMode, EndpointSpec, PortConfig, Protocol, PublishMode, VirtualIp};
 use skep_proto::model::session::{
@@ -17,6 +17,7 @@ use skep_proto::model::session::{
 };
 use skep_proto::model::status::Reason;
 use skep_proto::model::task::NetworkAttachment;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::*;
 use skep_wire::convert::Assembler;
 use skep_wire::session as wire;
@@ -57,9 +58,6 @@ impl ClusterView for FakeView {
     }
     fn cluster(&self) -> Option<Arc<Cluster>> {
         self.cluster.clone()
-    }
-    fn supports(&self, _: Feature) -> bool {
-        true
     }
     fn awaits_nodes(&self) -> bool {
         self.is_restored
@@ -125,7 +123,7 @@ impl ClusterWatch for FakeWatch {
     async fn next(&mut self) -> Option<(Arc<dyn ClusterView>, Changes)> {
         let seen = self.seen;
         self.published.wait_for(|index| *index > seen).await.ok()?;
-        let (mut all, log) = (Touched::default(), self.log.lock().unwrap());
+        let (mut all, log) = (Touched::default(), self.log.lock());
         for (view, touched) in log.iter().filter(|(view, _)| view.index > seen) {
             self.seen = view.index;
             all.tasks.extend(&touched.tasks);
@@ -161,21 +159,21 @@ impl FakeStore {
             refuses: AtomicBool::new(false),
             delays_doubts: AtomicBool::new(false),
         });
-        store.state.lock().unwrap().cluster = Some(Arc::new(cluster()));
+        store.state.lock().cluster = Some(Arc::new(cluster()));
         store
     }
 
     pub(crate) fn read(&self) -> FakeView {
-        self.state.lock().unwrap().clone()
+        self.state.lock().clone()
     }
 
     /// Applies one entry, then reports what it changed.
     pub(crate) fn entry(&self, change: impl FnOnce(&mut FakeView) -> Touched) {
         let index = {
-            let mut state = self.state.lock().unwrap();
+            let mut state = self.state.lock();
             let touched = change(&mut state);
             state.index += 1;
-            self.log.lock().unwrap().push((Arc::new(state.clone()), touched));
+            self.log.lock().push((Arc::new(state.clone()), touched));
             state.index
         };
         self.index.send_replace(index);
@@ -282,7 +280,7 @@ impl ClusterStore for FakeStore {
         if self.refuses.load(Ordering::SeqCst) {
             return Err(ProposeError::NoLeader);
         }
-        self.batches.lock().unwrap().push(batch.clone());
+        self.batches.lock().push(batch.clone());
         for update in batch {
             let handle = self.read().task(update.task).map(|task| task.handle);
             if let Some(handle) = handle {
@@ -298,7 +296,7 @@ impl ClusterStore for FakeStore {
         if self.refuses.load(Ordering::SeqCst) {
             return Err(ProposeError::NoLeader);
         }
-        self.node_changes.lock().unwrap().push(change.clone());
+        self.node_changes.lock().push(change.clone());
         if change.state == NodeState::Unknown && self.delays_doubts.load(Ordering::SeqCst) {
             tokio::time::sleep(Duration::from_secs(3)).await;
         }
@@ -412,7 +410,12 @@ pub(crate) fn address(id: u128) -> IpAddr {
 }
 
 pub(crate) fn description(id: u128) -> NodeDescription {
-    NodeDescription { hostname: format!("n{id}"), data_path: vec![address(id)], ..NodeDescription::default() }
+    NodeDescription {
+        hostname: format!("n{id}"),
+        data_path: vec![address(id)],
+        cluster_version: CLUSTER_VERSION,
+        ..NodeDescription::default()
+    }
 }
 
 pub(crate) fn network(id: u128) -> Network {

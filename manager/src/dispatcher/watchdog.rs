@@ -13,12 +13,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use skep_proto::model::node::Departure;
+use skep_proto::model::version::is_outdated;
 use skep_proto::model::{Node, NodeDescription, NodeId, NodeState};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::chain;
 use super::nodes::silence::{Census, Silence, Verdict};
-use super::serving::{Serving, lock, sleep_until_or_never};
+use super::serving::{Serving, sleep_until_or_never};
 use super::sharing::LOSS_NOTICED;
 use super::store_api::NodeChange;
 use crate::rpc::tunnel::{PROBE, Reach};
@@ -30,6 +31,8 @@ const DOUBTFUL: &str = "its heartbeats are missing, but it may not be lost";
 const STALL: Duration = Duration::from_millis(500);
 /// How long restored managers wait for a silent node. It may have data that their backup does not know.
 const AFTER_RESTORE: Duration = Duration::from_secs(60);
+/// How long a new leader waits for a node that was stopped for an upgrade. Its containers run on meanwhile.
+const AFTER_UPGRADE: Duration = Duration::from_secs(60);
 /// Probes at a time. Further nodes count as not answering.
 const MAX_PROBES: usize = 128;
 /// How often a node that returns from an outage of many looks for the others.
@@ -46,13 +49,13 @@ struct EndOfTerm<'a>(&'a Serving);
 
 impl Drop for EndOfTerm<'_> {
     fn drop(&mut self) {
-        *lock(&self.0.watchdog) = None;
+        *self.0.watchdog.lock() = None;
     }
 }
 
 impl Serving {
     pub(super) fn leads(&self) -> bool {
-        lock(&self.watchdog).is_some()
+        self.watchdog.lock().is_some()
     }
 
     /// Leads from now on, until the future is dropped. It never ends.
@@ -64,7 +67,9 @@ impl Serving {
         for node in view.nodes() {
             // One without a name has just joined.
             let was_silent = node.state == NodeState::Unknown && !node.description.hostname.is_empty();
-            if was_silent || node.host_answers() {
+            if is_alive(&node) && is_outdated(&node.description.engine_version) {
+                silence.deadlines.set(node.id, now + AFTER_UPGRADE);
+            } else if was_silent || node.host_answers() {
                 silence.deadlines.set(node.id, now + patience);
             } else if is_alive(&node) {
                 silence.deadlines.set(node.id, now + timeout);
@@ -73,8 +78,8 @@ impl Serving {
         }
         silence.returning.expect(expected, now, self.end_of_grace());
         *self.reports.measurements() = Default::default();
-        lock(&self.sharing).for_leader = Default::default();
-        *lock(&self.watchdog) = Some(Watchdog { silence, gathering: None });
+        self.sharing.lock().for_leader = Default::default();
+        *self.watchdog.lock() = Some(Watchdog { silence, gathering: None });
         let end = EndOfTerm(self);
         async move {
             let _end = end;
@@ -85,7 +90,7 @@ impl Serving {
     /// A node with a session here has sent a message, or was sent the period `heartbeat`.
     pub(super) fn heard(&self, node: NodeId, heartbeat: Duration) {
         if !self.extend_deadline(node, self.timing.node_timeout(heartbeat)) {
-            lock(&self.sharing).for_leader.heard.insert(node);
+            self.sharing.lock().for_leader.heard.insert(node);
         }
     }
 
@@ -126,7 +131,7 @@ impl Serving {
         let lost = Vec::from_iter(nodes.iter().filter(is_lost).map(|other| other.id));
         let all = lost.len() + nodes.iter().filter(|other| is_alive(other) && other.id != self.managers.own()).count();
         let now = Instant::now();
-        let until = match &mut *lock(&self.watchdog) {
+        let until = match &mut *self.watchdog.lock() {
             Some(watchdog) if (Census { silent: lost.len(), all }).is_mostly_silent() => {
                 watchdog.gathering.take_if(|until| *until + self.timing.grace <= now);
                 *watchdog.gathering.get_or_insert(now + self.timing.grace)
@@ -176,7 +181,7 @@ impl Serving {
 
     /// `None` unless this manager leads.
     fn with_silence<T>(&self, change: impl FnOnce(&mut Silence) -> T) -> Option<T> {
-        let mut watchdog = lock(&self.watchdog);
+        let mut watchdog = self.watchdog.lock();
         let silence = &mut watchdog.as_mut()?.silence;
         let before = silence.deadlines.next();
         let result = change(silence);
@@ -231,7 +236,7 @@ impl Serving {
         if suspects.is_empty() {
             return;
         }
-        let managers = lock(&self.router).directory().peers.managers();
+        let managers = self.router.lock().directory().peers.managers();
         let others = Vec::from_iter(managers.iter().filter(|m| m.node != self.managers.own()).map(|m| m.address));
         let probed = suspects.iter().take(if may_probe { MAX_PROBES } else { 0 });
         let reaches = join_all(probed.map(|node| self.probe(node, &others))).await;

@@ -158,7 +158,7 @@ impl Raft {
             applied,
             leader,
             leader_called: tokio::sync::Notify::new(),
-            growth: std::sync::Mutex::default(),
+            growth: parking_lot::Mutex::default(),
         });
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         tasks.spawn(erase(leadership::keep(Arc::clone(&shared), leader_tx, tenure_tx, stop.clone())));
@@ -460,6 +460,11 @@ impl Raft {
     /// Starts to write a snapshot, whatever the size of the log. Returns before it is written.
     pub async fn snapshot(&self) -> Result<(), RaftError> {
         self.shared.raft.trigger().snapshot().await.map_err(stopped)
+    }
+
+    /// The index of the last entry in the latest snapshot, or 0.
+    pub fn snapshot_index(&self) -> u64 {
+        self.shared.snapshots.current().and_then(|(meta, _)| meta.last_log_id).map_or(0, |id| id.index)
     }
 
     /// Stops the member. It no longer votes, writes or answers. Everything acknowledged is on disk.

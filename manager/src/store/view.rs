@@ -1,8 +1,9 @@
 //! Where the writer publishes versions of the state and readers get them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::State;
@@ -17,11 +18,17 @@ pub struct Store {
     current: ArcSwap<State>,
     ring: Mutex<Ring>,
     index: watch::Sender<u64>,
+    version_risen_at: watch::Sender<u64>,
 }
 
 impl Default for Store {
     fn default() -> Self {
-        Self { current: ArcSwap::default(), ring: Mutex::new(Ring::new(RING)), index: watch::Sender::new(0) }
+        Self {
+            current: ArcSwap::default(),
+            ring: Mutex::new(Ring::new(RING)),
+            index: watch::Sender::new(0),
+            version_risen_at: watch::Sender::new(0),
+        }
     }
 }
 
@@ -41,6 +48,15 @@ impl Store {
         (view, watch)
     }
 
+    /// The index of the last entry since the start that has raised the cluster version, or 0.
+    pub fn version_rises(&self) -> watch::Receiver<u64> {
+        self.version_risen_at.subscribe()
+    }
+
+    pub(super) fn publish_version_rise(&self, index: u64) {
+        self.version_risen_at.send_replace(index);
+    }
+
     /// Publishes a version. `touched` are all changes since the last one; `None` after a restore, when everything may
     /// differ.
     pub(super) fn publish(&self, state: State, touched: Option<Touched>) {
@@ -58,7 +74,7 @@ impl Store {
 
     /// Versions are published under this lock, so a view that is taken under it matches the ring.
     fn ring(&self) -> MutexGuard<'_, Ring> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 }
 

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::{Deserialize, Serialize};
 use skep_io::file;
@@ -25,8 +26,8 @@ pub const CATALOG: &str = "content/images.redb";
 const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");
 /// Full reference to image id.
 const NAMES: TableDefinition<'_, &str, &str> = TableDefinition::new("names");
-/// Full reference with a tag to when it was last set here, in milliseconds since the Unix epoch. Earlier releases do not
-/// have the table, and leave it as it is.
+/// Full reference with a tag to when it was last set here, in milliseconds since the Unix epoch. A stored catalog may
+/// lack the table.
 const TAGGED: TableDefinition<'_, &str, u64> = TableDefinition::new("tagged");
 /// Format number of the tables, for later releases.
 const FORMAT: TableDefinition<'_, (), u64> = TableDefinition::new("format");
@@ -243,12 +244,12 @@ impl Catalog {
     }
 
     pub fn state(&self) -> Arc<State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state.read().clone()
     }
 
     /// Changes the state in memory and on disk. Blocks on the disk. If `change` fails, the state stays as it was.
     pub fn update<T>(&self, change: impl FnOnce(&mut State) -> Result<T, ImageError>) -> Result<T, ImageError> {
-        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.lock();
         let database = match writer.take() {
             Some(database) => database,
             None => {
@@ -275,7 +276,7 @@ impl Catalog {
     }
 
     fn replace(&self, state: State) {
-        *self.state.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(state);
+        *self.state.write() = Arc::new(state);
     }
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //! volumes/<name>/_data          the content
 //! volumes/<name>/volume.json    labels, options, creation time
-//! volumes/<name>/plugin.json    the same of a volume whose content a plugin has; earlier releases leave it alone
+//! volumes/<name>/plugin.json    the same of a volume whose content a plugin has
 //! volumes/<name>/mounted        where the plugin has mounted it, and since which boot
 //! volumes/<name>/sealed         the epoch of a move, while no container may use the volume
 //! volumes/<name>/leased         exists if containers may write to the volume only under a lease
@@ -40,8 +40,9 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use skep_io::thread::blocking;
 use skep_proto::model::engine::Volume;
@@ -330,7 +331,7 @@ impl Volumes {
         blocking(move || {
             // Two containers must not both mount it.
             let mounting = inner.mounting(&volume.name);
-            let _one = mounting.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one = mounting.lock();
             if !inner.volumes().contains_key(&volume.name) {
                 return Err(VolumeError::NotFound(volume.name));
             }
@@ -357,7 +358,7 @@ impl Volumes {
         let inner = self.0.clone();
         blocking(move || {
             let mounting = inner.mounting(&volume.name);
-            let _one = mounting.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one = mounting.lock();
             mount::detach(&volume.mountpoint).map_err(|e| storage("unmount", &volume.mountpoint, e))
         })
         .await
@@ -373,13 +374,13 @@ impl std::fmt::Debug for Volumes {
 impl Inner {
     fn volumes(&self) -> MutexGuard<'_, BTreeMap<String, Volume>> {
         // Changed only by single inserts and removals, so a panic leaves it consistent.
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.volumes.lock()
     }
 
     /// The lock under which the volume is mounted and unmounted.
     fn mounting(&self, name: &str) -> Arc<Mutex<()>> {
         // Changed by single inserts and removals.
-        let mut all = self.mounting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.mounting.lock();
         if let Some(lock) = all.get(name).and_then(Weak::upgrade) {
             return lock;
         }

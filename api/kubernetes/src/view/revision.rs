@@ -2,6 +2,7 @@
 //! lists them (`rollout history`) and writes one back (`rollout undo`).
 
 use serde_json::{Value, json};
+use skep_proto::digest::fnv1a;
 pub use skep_proto::labels::TEMPLATE_LABEL;
 use skep_proto::model::{Document, Task};
 
@@ -29,11 +30,7 @@ pub fn kind_of(workload: &Kind) -> Option<&'static Kind> {
 
 /// Hashes a template into the alphabet that Kubernetes uses, which has no vowels and so cannot spell words.
 pub fn hash(template: &Value) -> String {
-    // FNV-1a: the hash must be the same in all releases.
-    let bytes = without_empty(template).to_string().into_bytes();
-    let mut hash = bytes
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
+    let mut hash = fnv1a(without_empty(template).to_string().as_bytes());
     let letters = b"bcdfghjklmnpqrstvwxz2456789";
     let digit = |_| {
         let letter = letters[(hash % letters.len() as u64) as usize];
@@ -149,7 +146,7 @@ impl World {
             let tasks = self.0.tasks_of(service.id);
             let newest = self.revisions(deployment, owner.namespace(), owner.name()).pop()?.0;
             let is_newest = newest.id == document.id;
-            // Tasks created by an earlier release lack the label and count towards the newest revision.
+            // Tasks without the label count towards the newest revision.
             let of_task = |task: &Task| task.service_labels.get(TEMPLATE_LABEL).map_or(is_newest, |of| of == hash);
             let (own, others): (Vec<Task>, Vec<Task>) = tasks.into_iter().partition(of_task);
             let counts = Counts::of(&service, &own, service.iteration());

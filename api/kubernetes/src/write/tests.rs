@@ -12,10 +12,10 @@ mod services;
 mod webhooks;
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 
 use async_trait::async_trait;
 use axum::body::Body;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use skep_backend::ControlError;
 use skep_backend::stacks::Draft;
@@ -55,7 +55,7 @@ impl Source for Recorder {
     }
 
     fn latest(&self) -> World {
-        self.cluster.lock().expect("no test panics with it").world()
+        self.cluster.lock().world()
     }
 
     fn caller(&self) -> &dyn Caller {
@@ -67,9 +67,9 @@ impl Source for Recorder {
 impl Sink for Recorder {
     async fn write(&self, write: Write) -> Result<(), ControlError> {
         if let Write::Put(document) = &write {
-            self.cluster.lock().expect("no test panics with it").apply(put(document));
+            self.cluster.lock().apply(put(document));
         }
-        self.writes.lock().expect("no test panics with it").push(write);
+        self.writes.lock().push(write);
         Ok(())
     }
 }
@@ -111,7 +111,7 @@ async fn send_as(
     call.account = account;
     let recorder = Recorder { cluster: Mutex::new(cluster.clone()), writes: Mutex::default() };
     let answer = answer(&recorder, &mut call, verb, &target).await;
-    let writes = recorder.writes.into_inner().expect("no test panics with it");
+    let writes = recorder.writes.into_inner();
     assert!(answer.is_ok() || writes.is_empty(), "{method} {uri} is refused after {writes:?}");
     Ok((answer?, writes))
 }
@@ -377,8 +377,8 @@ async fn an_operator_undoes_a_change_of_hidden_values() {
 
 #[tokio::test]
 async fn an_admin_who_takes_over_a_service_is_told_what_it_loses() {
-    // The manifest that is shown for a pod of this release has its user.
-    let mut cluster = shop_in(Cluster::with_earlier_node()).await;
+    // The manifest that is shown for a pod of the Kubernetes model has its user.
+    let mut cluster = shop_in(Cluster::without_pod_network()).await;
     let (uri, config) = (format!("{}?force=true", WEB.replace("web", "db")), json!({"spec": {"minReadySeconds": 3}}));
     let apply = "PATCH application/apply-patch+yaml";
     assert_eq!(send(&cluster, Role::Operator, apply, &uri, &config).await.unwrap_err().code, 403);
@@ -432,7 +432,7 @@ async fn a_misspelt_setting_is_a_warning_and_a_misspelt_guard_is_refused() {
     let refused = send(&cluster, Role::Admin, MERGE, WEB, &open).await.map(drop).map_err(|refusal| refusal.code);
     assert_eq!(refused, Err(422));
 
-    // As an earlier release has stored it.
+    // A stored object may have it all the same.
     let mut stored = example(known("Deployment"), "web");
     crate::patch::merge(&mut stored, &open);
     cluster.put(stored);

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::labels::NETWORK_LABEL;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::kube::namespace::Namespace;
 use skep_proto::model::session::AssignmentChange;
-use skep_proto::model::{NetworkId, NodeId, Version};
+use skep_proto::model::{NetworkId, Version};
 
 use crate::dispatcher::store_api::ClusterView;
 
@@ -27,19 +26,11 @@ enum Sent {
 impl SentNamespaces {
     /// A node with pods gets all namespaces, because its pods may connect to those of any other. Other nodes
     /// get those with frontends.
-    pub fn diff(
-        &mut self,
-        view: &dyn ClusterView,
-        node: NodeId,
-        networks: &BTreeSet<NetworkId>,
-        out: &mut Vec<AssignmentChange>,
-    ) {
+    pub fn diff(&mut self, view: &dyn ClusterView, networks: &BTreeSet<NetworkId>, out: &mut Vec<AssignmentChange>) {
         let mut networks = networks.iter().filter_map(|id| view.network(*id));
         let has_pods = networks.any(|network| network.spec.annotations.labels.contains_key(NETWORK_LABEL));
-        let feature = if has_pods { Feature::PodDetails } else { Feature::Backends };
-        let is_able = view.node(node).is_some_and(|node| node.supports(feature));
         let mut before = std::mem::take(&mut self.0);
-        for document in if is_able { view.namespaces() } else { Vec::new() } {
+        for document in view.namespaces() {
             let (name, version) = (document.namespace(), document.meta.version);
             let mut sent = before.remove(name);
             if sent != Some(Sent::Version(version)) && (has_pods || sent != Some(Sent::Skipped(version))) {
@@ -84,7 +75,7 @@ mod tests {
     #[test]
     fn a_node_keeps_its_policies_or_denies_everything_while_their_document_cannot_be_read() {
         let mut world = World::new();
-        let node = world.add_zoned_node("n1", "");
+        world.add_zoned_node("n1", "");
         let network = world.add_network_with("pods", |spec| {
             spec.annotations.labels.insert(NETWORK_LABEL.into(), "true".into());
         });
@@ -92,7 +83,7 @@ mod tests {
         world.add_workload("other/db", 1, |_| {});
         let diff = |sent: &mut SentNamespaces, world: &World| {
             let mut out = Vec::new();
-            sent.diff(&*world.view(), node, &[network].into(), &mut out);
+            sent.diff(&*world.view(), &[network].into(), &mut out);
             Vec::from_iter(out.into_iter().map(|change| match change {
                 AssignmentChange::PutNamespace(namespace) => Arc::unwrap_or_clone(namespace),
                 other => panic!("{other:?}"),

@@ -75,6 +75,24 @@ async fn an_agent_with_a_newer_state_than_the_leaders_is_told_what_to_do() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_before_release_0_6_is_told_to_upgrade() {
+    let w = World::new().await;
+    let hello = |cluster_version| {
+        let description = NodeDescription { cluster_version, ..description(1) };
+        AgentMessage::Hello(Hello { description, ..Hello::default() })
+    };
+    let mut agent = w.connect(1, NodeRole::Worker);
+    agent.send(hello(16)).await;
+    let Some(ManagerMessage::Dismissed { reason }) = agent.next().await else { panic!("it has a session") };
+    assert!(reason.contains("skep cluster upgrade"), "{reason}");
+    assert_eq!(agent.next().await, None);
+
+    let mut agent = w.connect(1, NodeRole::Worker);
+    agent.send(hello(17)).await;
+    assert!(matches!(agent.next().await, Some(ManagerMessage::Welcome(_))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_removed_node_loses_its_session_and_gets_no_other() {
     let w = World::new().await;
     let mut agent = w.agent(1).await;
@@ -110,11 +128,14 @@ async fn a_promotion_renews_the_certificate_at_once_and_a_demotion_after_leaving
     let manager = Some(node::ManagerMembership { raft_id: 4, address: "10.0.0.1:2377".parse().unwrap() });
     w.store.put_node(promoted(manager));
     assert!(matches!(agent.next().await, Some(ManagerMessage::Managers(_))));
+    // A manager is a peer that serves the API.
+    assert!(matches!(agent.next().await, Some(ManagerMessage::Assignments(_))));
     w.store.put_node(Node { manager, ..node(1) });
     assert!(timeout(Duration::from_secs(1), agent.next()).await.is_err(), "still in the Raft group");
     w.store.put_node(node(1));
-    assert!(matches!(agent.next().await, Some(ManagerMessage::Managers(_))));
-    assert_eq!(agent.next().await, Some(ManagerMessage::RenewCertificate { role: NodeRole::Worker }));
+    let renewal = ManagerMessage::RenewCertificate { role: NodeRole::Worker };
+    let sent = [agent.next().await, agent.next().await, agent.next().await];
+    assert!(matches!(sent[0], Some(ManagerMessage::Managers(_))) && sent.contains(&Some(renewal)), "{sent:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,10 +7,12 @@ mod server;
 mod wire;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
+use skep_proto::model::version::{CLUSTER_VERSION, OLDEST_RELEASE, Outdated};
 use skep_rpc::raft::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::Status;
@@ -30,6 +32,11 @@ pub const MESSAGE_LIMIT: usize = 4 << 20;
 const TO: &str = "skep-raft-to";
 const FROM: &str = "skep-raft-from";
 const CLUSTER: &str = "skep-cluster";
+/// The cluster version of the caller. Releases before 0.7.0 send none.
+const VERSION: &str = "skep-version";
+/// Ends the cluster's id in calls to a member that was outdated when it was last seen. If it still is, it takes the
+/// call for one of another cluster, and so applies no entry by rules that it lacks.
+const IF_UPGRADED: char = '+';
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot dial manager {id} at {address}: {reason}")]
@@ -46,6 +53,9 @@ pub struct ConnectError {
 pub trait Connector: Send + Sync + 'static {
     /// Creates a channel to the manager `id`.
     fn connect(&self, id: RaftId, peer: &Peer) -> Result<Channel, ConnectError>;
+
+    /// Whether the manager `id` ran a release that is too old when it last described itself.
+    fn was_outdated(&self, id: RaftId) -> bool;
 }
 
 /// An endpoint for `uri` (`http://host:port`; the connector adds TLS) with keepalive and timeouts for Raft.
@@ -85,15 +95,15 @@ impl Links {
     }
 
     pub(super) fn rivalry(&self) -> MutexGuard<'_, Rivalry> {
-        self.rivalry.lock().expect("no one panics while holding the rivalry")
+        self.rivalry.lock()
     }
 
     fn record_answer(&self, id: RaftId) {
-        self.answered.lock().expect("no one panics while holding the times").insert(id, Instant::now());
+        self.answered.lock().insert(id, Instant::now());
     }
 
     pub(crate) fn has_answered(&self, id: RaftId, within: Duration) -> bool {
-        let answered = self.answered.lock().expect("no one panics while holding the times");
+        let answered = self.answered.lock();
         answered.get(&id).is_some_and(|at| at.elapsed() < within)
     }
 
@@ -110,16 +120,16 @@ impl Links {
     /// Updates the members' addresses from the latest membership.
     pub(crate) fn learn<'a>(&self, members: impl Iterator<Item = (&'a RaftId, &'a Peer)>) {
         let members: HashMap<RaftId, Peer> = members.map(|(id, peer)| (*id, peer.clone())).collect();
-        self.open.lock().expect("no one panics while holding the links").retain(|id, _| members.contains_key(id));
-        *self.moved.lock().expect("no one panics while holding the addresses") = members;
+        self.open.lock().retain(|id, _| members.contains_key(id));
+        *self.moved.lock() = members;
     }
 
     /// A client for the manager `id`, on an open channel if there is one. `peer` is used if the membership does not
     /// contain the manager.
     pub(crate) fn client(&self, id: RaftId, peer: &Peer) -> Result<RaftClient<Channel>, ConnectError> {
-        let now = self.moved.lock().expect("no one panics while holding the addresses").get(&id).cloned();
+        let now = self.moved.lock().get(&id).cloned();
         let peer = now.as_ref().unwrap_or(peer);
-        let mut open = self.open.lock().expect("no one panics while holding the links");
+        let mut open = self.open.lock();
         let channel = match open.get(&id) {
             Some((known, channel)) if known == peer => channel.clone(),
             _ => {
@@ -138,9 +148,31 @@ impl Links {
         let metadata = request.metadata_mut();
         metadata.insert(TO, to.into());
         metadata.insert(FROM, self.from.into());
-        let cluster = MetadataValue::try_from(&*self.cluster).expect("hexadecimal digits are valid metadata");
-        metadata.insert(CLUSTER, cluster);
+        metadata.insert(VERSION, CLUSTER_VERSION.into());
+        let mut cluster = self.cluster.to_string();
+        if self.connector.was_outdated(to) {
+            cluster.push(IF_UPGRADED);
+        }
+        metadata.insert(CLUSTER, MetadataValue::try_from(cluster).expect("hexadecimal digits are valid metadata"));
         request
+    }
+
+    /// Replaces the answer of a member that is still outdated, which is about another cluster.
+    fn explain(&self, member: RaftId, refusal: Status) -> Status {
+        if refusal.code() != tonic::Code::FailedPrecondition || !self.connector.was_outdated(member) {
+            return refusal;
+        }
+        Status::failed_precondition(format!(
+            "that manager runs a release before {OLDEST_RELEASE}: upgrade all nodes, as with `skep cluster upgrade`"
+        ))
+    }
+
+    /// Refuses the call of a member whose release is too old.
+    fn check_version(&self, metadata: &MetadataMap, caller: RaftId) -> Result<(), Status> {
+        if !metadata.contains_key(VERSION) && self.connector.was_outdated(caller) {
+            return Err(Status::failed_precondition(Outdated.to_string()));
+        }
+        Ok(())
     }
 }
 
@@ -148,7 +180,7 @@ impl Links {
 fn check_addressee(metadata: &MetadataMap, me: RaftId, cluster: &str) -> Result<RaftId, Status> {
     let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
     let number = |key: &str| text(key).and_then(|value| value.parse::<RaftId>().ok());
-    if text(CLUSTER) != Some(cluster) {
+    if text(CLUSTER).map(|id| id.trim_end_matches(IF_UPGRADED)) != Some(cluster) {
         return Err(Status::failed_precondition("this manager belongs to another cluster"));
     }
     match number(TO) {

@@ -9,13 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
-use skep_proto::model::feature::Feature;
 use skep_proto::model::{Task, TaskId, TaskState};
 
 use super::Invariant;
+use crate::machine::Machine;
 use crate::machine::containers::{Deed, volumes_of};
 use crate::machine::volumes::Content;
-use crate::machine::{Machine, lock};
 use crate::observed::Observed;
 use crate::work::specs::SHARED_VOLUME;
 use crate::world::World;
@@ -24,8 +23,6 @@ use crate::world::World;
 pub struct Volumes {
     /// The machine with the data of each volume.
     homes: BTreeMap<String, String>,
-    /// Tasks of a time when some manager was of a release that knows nothing of volumes.
-    unprotected: BTreeSet<TaskId>,
     /// Tasks that were frozen when another one started with their volume.
     failed_over: BTreeSet<(String, TaskId)>,
     /// The next state is the first of a recovered cluster.
@@ -50,11 +47,6 @@ impl Invariant for Volumes {
             let epoch = state.volumes().get(old.id).map_or(old.epoch, |new| new.epoch);
             ensure!(epoch >= old.epoch, "the epoch of {} fell", old.name());
         }
-        if !state.supports(Feature::Volumes) {
-            self.homes.clear();
-            self.unprotected.extend(state.tasks().map(|task| task.id));
-            return Ok(());
-        }
         let is_wanted = |task: &Task| {
             let service = task.service.and_then(|id| state.services().get(id));
             task.desired == TaskState::Running && service.is_none_or(|service| !service.pending_delete)
@@ -70,7 +62,7 @@ impl Invariant for Volumes {
 
     /// A thaw is no start, so this is looked at all the time. Managers that have forgotten a failover may cause one.
     fn on_tick(&mut self, world: &World) -> anyhow::Result<()> {
-        for volume in self.homes.keys().filter(|_| !self.failed_over.is_empty() && !lock(&world.ledger).is_rewound) {
+        for volume in self.homes.keys().filter(|_| !self.failed_over.is_empty() && !world.ledger.lock().is_rewound) {
             let writes = |machine: &&Arc<Machine>| {
                 let is_writer = |task| self.failed_over.contains(&(volume.clone(), task));
                 !machine.containers.disk.is_frozen(volume)
@@ -90,17 +82,13 @@ impl Invariant for Volumes {
             let home = self.homes.get(volume).unwrap_or(here).clone();
             let (found, writes) = machine.containers.disk.found_by(task, volume);
             let latest = world.machines.iter().find(|one| one.name == home).and_then(|one| writes.get(&one.address));
-            let is_protected = !self.unprotected.contains(&task);
             if let Some(known) = self.homes.get_mut(volume) {
                 let wanted = latest.copied().map(Content::Written);
                 if matches!(found, Content::Recovered(_)) || wanted.map_or(home == *here, |wanted| wanted == found) {
                     known.clone_from(here);
-                } else if is_protected {
+                } else {
                     bail!("task {task} found {found:?} in {volume} on {here}, but {home} has {wanted:?}");
                 }
-            }
-            if !is_protected {
-                continue;
             }
             for host in world.machines.iter().filter(|host| [here, &home].contains(&&host.name)) {
                 for other in host.containers.running().iter().filter(|other| other.task.id != task) {

@@ -7,7 +7,6 @@ use rand::seq::IndexedRandom;
 use serde_json::json;
 use skep_proto::labels::BACKUP_LABEL;
 use skep_proto::model::backup::BackupList;
-use skep_proto::model::feature::Feature;
 use skep_proto::model::stack::points::{Restore, Work};
 use skep_proto::model::transfer::MoveRequest;
 use skep_stack::{StackError, protection};
@@ -15,7 +14,6 @@ use tokio::time::sleep;
 
 use super::{Client, specs, stacks};
 use crate::machine::containers::Program;
-use crate::machine::lock;
 
 pub const PROTECTED: &str = "shop";
 
@@ -28,9 +26,6 @@ impl Client {
     }
 
     pub(super) async fn protect_stack(&mut self) -> Result<(), StackError> {
-        if !self.control.state().nodes().iter().all(|node| node.supports(Feature::StackProtection)) {
-            return Ok(());
-        }
         self.add_target().await?;
         if self.stacks().revisions(PROTECTED).await?.is_empty() {
             let image = specs::image(Program::GOOD[0], &mut self.rng);
@@ -47,7 +42,7 @@ impl Client {
         for _ in 0..4 {
             sleep(Duration::from_millis(self.rng.random_range(0..15_000))).await;
             let BackupList { target, backups, .. } = protection::list(&*self.control, PROTECTED, "").await?;
-            if lock(&self.ledger).is_recovering {
+            if self.ledger.lock().is_recovering {
                 break;
             }
             if self.control.state().points(PROTECTED)?.running().is_some() {

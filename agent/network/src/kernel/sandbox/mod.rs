@@ -7,7 +7,6 @@ mod port_check;
 mod reshape;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use std::io::ErrorKind;
@@ -15,9 +14,9 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use skep_io::backoff::Backoff;
 use skep_proto::model::NetworkId;
 
-use self::links::task_link;
 use super::Inner;
 use super::node::shared::refused_link;
 use super::node::{MAIN_TABLE, index_of, redirect_to_loopback, sysctl};
@@ -44,7 +43,7 @@ use crate::sys::netns::{self, Netns};
 
 const LOOPBACK: u32 = 1;
 /// How often to check whether a namespace has ended, and the longest pause between checks: 600 ms in total.
-const NAMESPACE_END_POLLS: u32 = 34;
+const NAMESPACE_END_POLLS: usize = 34;
 const NAMESPACE_END_POLL: Duration = Duration::from_millis(20);
 /// An existing sandbox.
 #[derive(Debug)]
@@ -263,22 +262,6 @@ pub fn set_default_routes(netns: &Netns, record: &Record) -> Result<(), NetworkE
     inside.send(&requests).step("set the way out of a sandbox")
 }
 
-/// Adds IPv6 twin addresses to a task link that an older release created; returns whether it did.
-pub fn complete_task_link(inner: &Inner, netns: &Netns, record: &mut Record) -> Result<bool, NetworkError> {
-    let ipv6 = inner.state().ipv6;
-    let link = record.links.iter_mut().find(|link| link.kind == LinkKind::Task && link.address6.is_none() && ipv6);
-    let Some((link, gateway)) = link.and_then(|link| link.gateway.map(|gateway| (link, gateway))) else {
-        return Ok(false);
-    };
-    *link = task_link(link.name.clone(), link.address.addr(), gateway, true);
-    let link = link.clone();
-    let mut node = Rtnl::open(&inner.netns).step("open rtnetlink")?;
-    set_up_task_link(inner, &mut node, record, &link)?;
-    set_up_inside(netns, record, std::slice::from_ref(&link))?;
-    set_default_routes(netns, record)?;
-    Ok(true)
-}
-
 fn make_link(
     inner: &Inner,
     node: &mut Rtnl,
@@ -437,8 +420,7 @@ fn take_links(inner: &Inner, record: &Record, links: &[SandboxLink], with_netns:
 /// whereas deleting a link by itself waits until every CPU has released it: some 20 ms on a busy host, under the single
 /// rtnetlink lock. A process that is still in the namespace keeps it alive; the links are deleted then.
 fn wait_until_gone(node: &Rtnl, links: &[String]) -> Result<(), NetworkError> {
-    let mut pause = Duration::from_millis(1);
-    for _ in 0..NAMESPACE_END_POLLS {
+    for pause in Backoff::new(Duration::from_millis(1), NAMESPACE_END_POLL).take(NAMESPACE_END_POLLS) {
         let mut left = false;
         for link in links {
             left |= node.index_of(link).step("read a link")?.is_some();
@@ -447,7 +429,6 @@ fn wait_until_gone(node: &Rtnl, links: &[String]) -> Result<(), NetworkError> {
             break;
         }
         std::thread::sleep(pause);
-        pause = (pause * 2).min(NAMESPACE_END_POLL);
     }
     Ok(())
 }
@@ -482,7 +463,7 @@ impl Inner {
 
     fn attach(&self, network: NetworkId, attachment: &Attachment<'_>) -> Result<(), NetworkError> {
         let cell = self.switches.of(&network);
-        let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut switch = cell.lock();
         if switch.is_none() {
             let (view, infra) = {
                 let state = self.state();
@@ -510,7 +491,7 @@ impl Inner {
 
     fn detach(&self, network: NetworkId, record: &Record, port: &str) -> Result<(), NetworkError> {
         let cell = self.switches.of(&network);
-        let mut switch = cell.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut switch = cell.lock();
         let Some(there) = switch.as_mut() else { return Ok(()) };
         let result = there.detach(&record.spec.id, port);
         if there.is_unused()

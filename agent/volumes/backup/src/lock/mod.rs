@@ -7,11 +7,11 @@ mod file;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{PoisonError, RwLock};
 use std::thread;
 use std::time::Instant;
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::RwLock;
 
 use self::file::{LockFile, STALE};
 use crate::Error;
@@ -79,14 +79,14 @@ impl<'a> Lock<'a> {
     /// Removes a file of the repository, unless the lock was lost.
     pub fn remove(&self, name: Name) -> Result<(), Error> {
         self.session.failure.check()?;
-        self.own.read().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), |own| self.confirm(own))?;
+        self.own.read().map_or(Ok(()), |own| self.confirm(own))?;
         self.session.store.remove(name)?;
         self.session.seen().files.remove(&name);
         Ok(())
     }
 
     pub fn is_written(&self) -> bool {
-        self.own.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.own.read().is_some()
     }
 
     /// Until no lock conflicts with this one.
@@ -97,10 +97,7 @@ impl<'a> Lock<'a> {
     /// Fails if another lock conflicts. Returns whether the store lists this one, so that others see it.
     pub fn check_others(&self) -> Result<bool, Error> {
         let session = self.session;
-        if !session.store.has_locks() {
-            return Ok(false);
-        }
-        let own = self.own.read().unwrap_or_else(PoisonError::into_inner);
+        let own = self.own.read();
         let (others, store_time) = self.list_others(*own)?;
         // restic takes an empty file for an upload that broke off.
         for listed in others.values().filter(|listed| listed.size > 0) {
@@ -131,16 +128,14 @@ impl<'a> Lock<'a> {
 
     fn acquire(session: &'a Session<'a>, purpose: Purpose) -> Result<Self, Error> {
         let mut lock = Self { session, purpose, own: RwLock::default() };
-        if session.store.has_locks() {
-            lock.own = RwLock::new(match (lock.write_first(), purpose) {
-                (Ok(written), _) => written,
-                // Reading needs no right to write, and a full store gets room only by deleting.
-                (Err(_), Purpose::Restore | Purpose::Verify) | (Err(Error::Full { .. }), Purpose::Delete) => None,
-                // A policy may name the folders that earlier releases wrote to.
-                (Err(Error::Denied { .. }), Purpose::Save) => None,
-                (Err(error), Purpose::Save | Purpose::Delete) => return Err(error),
-            });
-        }
+        lock.own = RwLock::new(match (lock.write_first(), purpose) {
+            (Ok(written), _) => written,
+            // Reading needs no right to write, and a full store gets room only by deleting.
+            (Err(_), Purpose::Restore | Purpose::Verify) | (Err(Error::Full { .. }), Purpose::Delete) => None,
+            // A bucket's policy may list all folders but that of the locks.
+            (Err(Error::Denied { .. }), Purpose::Save) => None,
+            (Err(error), Purpose::Save | Purpose::Delete) => return Err(error),
+        });
         if purpose != Purpose::Restore {
             lock.check_others()?;
         }
@@ -189,7 +184,7 @@ impl<'a> Lock<'a> {
 
     /// A shared lock that was lost is written again. An exclusive one stays lost, since a backup may have been made.
     fn renew(&self) -> Result<(), Error> {
-        let mut own = self.own.write().unwrap_or_else(PoisonError::into_inner);
+        let mut own = self.own.write();
         let Some(old) = *own else { return Ok(()) };
         let is_exclusive = self.purpose == Purpose::Delete;
         let new = self.write(is_exclusive)?;
@@ -209,7 +204,7 @@ impl<'a> Lock<'a> {
 
 impl Drop for Lock<'_> {
     fn drop(&mut self) {
-        if let Some(own) = self.own.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(own) = self.own.get_mut() {
             // It expires otherwise.
             _ = self.session.store.remove(name(own.id));
         }

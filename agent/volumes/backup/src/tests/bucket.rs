@@ -1,10 +1,10 @@
 //! A bucket in memory, with the faults of real ones.
 
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use jiff::SignedDuration;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::format::{BlobKind, Index, TreeReader};
@@ -19,7 +19,6 @@ pub struct Bucket {
     times_listed: Arc<dyn Fn(Name) -> usize + Send + Sync>,
     /// A listing lacks the changes of so many last requests.
     pub lag: u64,
-    pub has_locks: bool,
     /// Of the client's clock.
     pub skew: SignedDuration,
 }
@@ -49,15 +48,7 @@ pub type Content = BTreeMap<String, Vec<u8>>;
 impl Bucket {
     pub fn new() -> Self {
         let (world, state, skew) = (Arc::new(World::new()), Arc::default(), SignedDuration::ZERO);
-        let this = Self {
-            world,
-            state,
-            before: Arc::new(|_| Ok(())),
-            times_listed: Arc::new(|_| 1),
-            lag: 0,
-            has_locks: true,
-            skew,
-        };
+        let this = Self { world, state, before: Arc::new(|_| Ok(())), times_listed: Arc::new(|_| 1), lag: 0, skew };
         this.session().create().unwrap();
         this
     }
@@ -89,12 +80,8 @@ impl Bucket {
         Self { times_listed: Arc::new(times), ..self.clone() }
     }
 
-    pub fn without_locks(&self) -> Self {
-        Self { has_locks: false, ..self.clone() }
-    }
-
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     pub fn pass(&self, time: SignedDuration) {
@@ -200,9 +187,5 @@ impl Store for Bucket {
             state.history.get_mut(&name).unwrap().1.end = state.requests;
         }
         Ok(())
-    }
-
-    fn has_locks(&self) -> bool {
-        self.has_locks
     }
 }

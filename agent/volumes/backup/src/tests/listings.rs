@@ -1,6 +1,6 @@
 //! Stores that list wrongly, or lose what they have accepted.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::bucket::{Bucket, Call};
 use super::*;
@@ -88,9 +88,9 @@ fn a_backup_is_read_back_after_its_prune() {
 }
 
 #[test]
-fn a_backup_and_a_removal_without_locks_leave_no_needed_pack_marked() {
+fn a_backup_and_a_removal_that_see_no_locks_leave_no_needed_pack_marked() {
     for is_backup_last in [true, false] {
-        let bucket = Bucket::new().without_locks();
+        let bucket = Bucket::new().listing(|name| usize::from(name.kind != Kind::Lock));
         let remove = Job::Remove(removal(&saved(bucket.save(1, 1, "all"))));
         if is_backup_last {
             saved(
@@ -114,7 +114,7 @@ fn reading_back_reads_no_old_file_again() {
     let old = [Kind::Pack, Kind::Index, Kind::Snapshot].map(|kind| bucket.names(kind)).concat();
     let has_saved = Mutex::new(false);
     let strict = bucket.denying(move |call| {
-        let mut has_saved = has_saved.lock().unwrap();
+        let mut has_saved = has_saved.lock();
         *has_saved |= matches!(call, Call::Put(Name { kind: Kind::Snapshot, .. }));
         *has_saved && matches!(call, Call::Get(name) if old.contains(&name))
     });

@@ -3,9 +3,9 @@
 //! A seed decides the jobs, their faults and their turns. Names of files and the order of one job's threads still vary.
 
 use std::collections::BTreeSet;
-use std::sync::{Condvar, Mutex};
 
 use jiff::SignedDuration;
+use parking_lot::{Condvar, Mutex};
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
@@ -19,8 +19,6 @@ const KEPT: usize = 2;
 struct Trial {
     bucket: Bucket,
     rng: StdRng,
-    /// Otherwise most jobs neither write nor read locks.
-    all_nodes_lock: bool,
     sequence: u64,
     /// Reported as saved, and neither removed nor expired.
     promised: Vec<(Backup, Content)>,
@@ -44,14 +42,7 @@ fn a_backup_that_was_reported_as_saved_can_be_restored() {
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         println!("SKEP_SEEDS={seed}..{} cargo test -p skep-backup --lib seeded", seed + 1);
         let (bucket, rng) = (Bucket::new(), StdRng::seed_from_u64(seed));
-        let mut trial = Trial {
-            bucket,
-            rng,
-            all_nodes_lock: seed % 2 == 0,
-            sequence: 0,
-            promised: Vec::new(),
-            scheduled: Vec::new(),
-        };
+        let mut trial = Trial { bucket, rng, sequence: 0, promised: Vec::new(), scheduled: Vec::new() };
         (0..ROUNDS).for_each(|_| trial.round());
         trial.finish();
     }
@@ -96,7 +87,7 @@ impl Trial {
         let dies_in_prune = self.rng.random_bool(0.3);
         let client = self.bucket.before(move |call| {
             turns.wait(number, call);
-            let mut left = requests_left.lock().unwrap();
+            let mut left = requests_left.lock();
             *left -= 1;
             if dies_in_prune && matches!(call, Call::Remove(Name { kind: Kind::Index, id }) if id != Id::default()) {
                 *left = 1.min(*left);
@@ -106,11 +97,10 @@ impl Trial {
         // A name is missing from one of the job's listings at most.
         let listing = Mutex::new((StdRng::from_rng(&mut self.rng), BTreeSet::new()));
         let mut client = client.listing(move |name| {
-            let (rng, omitted) = &mut *listing.lock().unwrap();
+            let (rng, omitted) = &mut *listing.lock();
             if rng.random_bool(0.15) && omitted.insert(name) { 0 } else { rng.random_range(1..3) }
         });
         client.lag = *[0, 0, 3, 30].choose(&mut self.rng).unwrap();
-        client.has_locks = self.all_nodes_lock || self.rng.random_bool(0.3);
         client.skew = SignedDuration::from_mins(self.rng.random_range(-14..15));
         client
     }
@@ -121,10 +111,7 @@ impl Trial {
             0 => return (Job::Forget { keep, lineage: "own".into() }, Content::new()),
             1..5 if !self.promised.is_empty() => {
                 let (backup, _) = self.promised.remove(self.rng.random_range(0..self.promised.len()));
-                return (
-                    Job::Remove(Removal { all_nodes_lock: self.all_nodes_lock, ..removal(&backup) }),
-                    Content::new(),
-                );
+                return (Job::Remove(removal(&backup)), Content::new());
             }
             _ => self.sequence += 1,
         }
@@ -174,18 +161,19 @@ impl Turns {
             | Call::Remove(Name { kind: Kind::Pack, .. }) => 0.6,
             Call::Get(_) | Call::Put(_) | Call::List(_) | Call::Remove(_) => 0.02,
         };
-        let mut queue = self.changed.wait_while(self.queue.lock().unwrap(), |(jobs, _)| jobs[0] != job).unwrap();
+        let mut queue = self.queue.lock();
+        self.changed.wait_while(&mut queue, |(jobs, _)| jobs[0] != job);
         if queue.1.random_bool(chance) {
             queue.0.rotate_left(1);
             self.changed.notify_all();
-            drop(self.changed.wait_while(queue, |(jobs, _)| jobs[0] != job));
+            self.changed.wait_while(&mut queue, |(jobs, _)| jobs[0] != job);
         }
     }
 }
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        self.0.queue.lock().unwrap().0.retain(|job| *job != self.1);
+        self.0.queue.lock().0.retain(|job| *job != self.1);
         self.0.changed.notify_all();
     }
 }

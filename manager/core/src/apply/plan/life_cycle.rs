@@ -1,7 +1,7 @@
 //! Chooses between Swarm's life cycle and Compose's, and the policy of a service without `restart`.
 //!
-//! A service keeps its life cycle until its file asks for the other one. So the stacks of releases before 0.5.0 keep
-//! Swarm's, and pass it on to the services that they gain.
+//! A service keeps its life cycle until its file asks for the other one. A stack whose services all have Swarm's life
+//! cycle passes it on to the services that it gains.
 
 use skep_proto::labels::RUN_OF_LABEL;
 use skep_proto::model::stack::plan::Difference;
@@ -16,7 +16,7 @@ use super::{Observed, Plan, Step, Wanted};
 /// cluster.
 pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, observed: &Observed) -> ServiceSpec {
     let (mut spec, seen) = (spec.clone(), observed.services.get(name).map(|seen| &seen.spec));
-    let is_asked = observed.can_restart_in_place && means_compose(name, of);
+    let is_asked = means_compose(name, of);
     let is_in_place = match seen {
         _ if is_asked && of.directives.converts_life_cycle => true,
         // A revision lists the services that had Compose's life cycle.
@@ -24,7 +24,7 @@ pub(super) fn with_life_cycle(name: &str, spec: &ServiceSpec, of: &Wanted, obser
         Some(seen) => seen.task.restarts_in_place && !asks_for_swarm(name, of),
         None => is_asked && (of.is_rollback || !keeps_swarm(of, observed)),
     };
-    // A default that an earlier release gave the service changes when its tasks are replaced for another reason.
+    // A default that the service has already changes when its tasks are replaced for another reason.
     let condition = seen.map(|seen| seen.task.restart.clone().unwrap_or_default().condition);
     if is_in_place || condition != Some(RestartCondition::Any) {
         set(&mut spec, is_in_place, of);
@@ -103,7 +103,7 @@ pub(super) fn change(plan: &mut Plan, wanted: &Wanted, observed: &Observed) {
         if was_in_place {
             spec.task.restart.clone_from(&of_files.task.restart);
         }
-        set(spec, is_asked && (was_in_place || observed.can_restart_in_place), wanted);
+        set(spec, is_asked, wanted);
         difference.new.adopt(&before, &spec.canonical());
         if spec.task.restarts_in_place && !seen.spec.task.restarts_in_place {
             plan.notes.push(format!(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::model::kube::applied::AppliedPods;
-use skep_proto::model::same_tasks::keeps_tasks;
+use skep_proto::model::same_tasks::Comparison;
 use skep_proto::model::stack::plan::Difference;
 use skep_proto::model::volume::VolumeUser;
 use skep_proto::model::{FileKind, NetworkSpec, Node, NodeId, ServiceSpec};
@@ -31,8 +31,6 @@ pub struct Observed {
     pub unsettled: BTreeMap<String, ServiceSpec>,
     /// Names of services whose tasks have all failed for good, or that have a container that a client has stopped.
     pub stopped: BTreeSet<String>,
-    /// Whether all nodes can restart containers in place.
-    pub can_restart_in_place: bool,
     /// Names of services whose tasks fail because a directory is missing on their node.
     pub lacks_folder: BTreeSet<String>,
     /// Services whose last update failed and was rolled back by the cluster, with their specs in all revisions.
@@ -49,7 +47,7 @@ pub struct Observed {
 impl Observed {
     /// Whether the cluster replaces the tasks of a service for this difference.
     pub fn replaces_tasks(&self, Difference { old, new }: &Difference) -> bool {
-        !keeps_tasks(old, new, |_| true, |network| self.open_networks.contains(network))
+        !Comparison::CURRENT.keeps_tasks(old, new, |network| self.open_networks.contains(network))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_proto::model::feature::Feature;
 use skep_proto::model::recovery::{Recovery, RecoveryRequest};
 use skep_proto::model::standby::{LEASE, LEASE_WAIT, Standby, StandbyCopy};
 use skep_proto::model::transfer::{MovePhase, TransferReport, TransferStage};
@@ -34,8 +33,14 @@ const FLAPPING: Duration = Duration::from_secs(120);
 struct Candidate {
     lacks_room: bool,
     is_damaged: bool,
+    /// A copy that was repaired in the last day counts as a round older, since its disk may damage it again.
+    weighted_age: Duration,
     age: Duration,
     node: NodeId,
+}
+
+fn was_damaged(report: &TransferReport) -> bool {
+    report.check.as_ref().is_some_and(|check| check.difference.is_some())
 }
 
 pub(super) fn request(
@@ -80,7 +85,7 @@ pub(super) fn can_begin(records: &[&ClusterVolume]) -> bool {
 
 /// Whether an automatic failover or a last round of the record depends on tasks now.
 pub(super) fn is_considered(state: &State, record: &ClusterVolume) -> bool {
-    working_owner(state, record).map_or(record.is_leased, |owner| last_round::must_leave(state, record, owner))
+    working_owner(state, record).map_or(record.is_leased, |owner| last_round::must_leave(record, owner))
 }
 
 /// A failover loses the last writes, so it begins only if a task would run afterwards.
@@ -179,6 +184,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
             Ok(age) => usable.push(Candidate {
                 lacks_room: !(recovery.requested || can_run(round, node.id, &tasks)),
                 is_damaged: report.is_some_and(|report| report.damage().is_some()),
+                weighted_age: if report.is_some_and(was_damaged) { age + first.protection().interval } else { age },
                 age,
                 node: node.id,
             }),
@@ -207,7 +213,7 @@ fn choose(round: &mut Round<'_>, records: &[&ClusterVolume], recovery: &Recovery
         from: before(recovery.since, age),
         to: before(round.now, LEASE_WAIT.saturating_sub(LEASE + LEASE / 10)),
     };
-    Some(Step::Replace(newest, state.supports(Feature::StackProtection).then_some(lost)))
+    Some(Step::Replace(newest, Some(lost)))
 }
 
 /// Returns the order to reboot the stacks of these volumes. A service that still runs on another node does not count,
@@ -223,7 +229,7 @@ pub(super) fn reboot(round: &Round<'_>, records: &[&ClusterVolume], lost: LostSp
         .filter(|user| !runs_elsewhere(user))
         .collect::<Vec<_>>();
     let stacks = BTreeSet::from_iter(users.into_iter().filter_map(inheritance::stack_of));
-    (state.supports(Feature::Reboots) && !stacks.is_empty()).then(|| Reboot {
+    (!stacks.is_empty()).then(|| Reboot {
         stacks: stacks.into_iter().map(str::to_owned).collect(),
         at: round.now,
         index: state.index(),

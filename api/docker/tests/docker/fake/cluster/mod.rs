@@ -6,11 +6,12 @@ mod swarm;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use parking_lot::Mutex;
 use skep_backend::remote::EngineStreams;
 use skep_backend::{ControlPlane, Documents};
 use skep_core::allocator::Allocator;
@@ -26,9 +27,9 @@ use skep_manager::store::{Change, Codec, Group, Outcome, Proposals, Propose, Sta
 use skep_manager::{Config, Manager, ManagerDeps, NewCluster, StackParts, Ways, ca};
 use skep_operations::Backend;
 use skep_proto::model::cluster::{JoinTokens, RootCa};
-use skep_proto::model::feature::CLUSTER_VERSION;
 use skep_proto::model::node::{ManagerMembership, WireGuard};
 use skep_proto::model::task::Platform;
+use skep_proto::model::version::CLUSTER_VERSION;
 use skep_proto::model::{
     Annotations, Availability, Cluster, ClusterId, ClusterSpec, ContainerId, Meta, Node, NodeDescription, NodeId,
     NodeRole, NodeSpec, NodeState,
@@ -131,7 +132,7 @@ impl World {
     }
 
     fn manager(&self) -> Option<Arc<Manager>> {
-        self.manager.lock().unwrap().clone()
+        self.manager.lock().clone()
     }
 
     async fn create_cluster(&self, spec: ClusterSpec) {
@@ -149,7 +150,7 @@ impl World {
         }
         let engines = BTreeMap::from_iter(self.hosts.iter().map(|(node, engine)| (node.id, engine.clone())));
         tokio::spawn(agents::run(Arc::downgrade(&manager), proposer, engines));
-        *self.manager.lock().unwrap() = Some(manager);
+        *self.manager.lock() = Some(manager);
     }
 
     fn deps(&self, address: SocketAddr) -> ManagerDeps {
@@ -160,7 +161,7 @@ impl World {
             connector,
             clock: Arc::new(now),
             remote: |streams| Arc::new(docker::HttpEngines::new(streams)),
-            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent) },
+            stacks: StackParts { planners: Vec::new(), images: Arc::new(Absent), migration: |_, _| Vec::new() },
             repositories: Arc::new(Absent),
             acme: Arc::new(Absent),
             way_in: Arc::new(Absent),
