@@ -1,7 +1,7 @@
 //! Refuses the applies of a `skep` before 0.6.0, which reads the same files with other defaults.
 //!
-//! Clients name their version from 0.7.0 on, and all earlier ones send the same headers. Only an apply tells them
-//! apart: from 0.6.0 on it includes the text of the Compose files, unless they have more than 1 MiB.
+//! Clients send a version header since 0.7.0. Earlier clients can be distinguished only by an apply request, which
+//! includes the text of the Compose files since 0.6.0, unless they have more than 1 MiB.
 
 use http::HeaderMap;
 use http::header::HOST;

@@ -31,7 +31,7 @@ const DOUBTFUL: &str = "its heartbeats are missing, but it may not be lost";
 const STALL: Duration = Duration::from_millis(500);
 /// How long restored managers wait for a silent node. It may have data that their backup does not know.
 const AFTER_RESTORE: Duration = Duration::from_secs(60);
-/// How long a new leader waits for a node that was stopped for an upgrade. Its containers run on meanwhile.
+/// How long a new leader waits for a node that was stopped for an upgrade. Its containers keep running.
 const AFTER_UPGRADE: Duration = Duration::from_secs(60);
 /// Probes at a time. Further nodes count as not answering.
 const MAX_PROBES: usize = 128;

@@ -12,7 +12,7 @@ pub const OLDEST_VERSION: u32 = 17;
 /// The release that has [`OLDEST_VERSION`].
 pub const OLDEST_RELEASE: semver::Version = semver::Version::new(0, 6, 0);
 
-/// What a refused peer is told.
+/// The error that is sent to a peer whose release is too old.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this node runs a release before {OLDEST_RELEASE}, which cannot work beside the release of the managers: upgrade it \

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use super::super::disk::{Disk, DiskFile};
 
 const SPARE: &str = "next.segment";
-/// An empty file that exists once a batch was flushed. It tells a log that was wiped from a new one.
+/// A marker file, created after the first flush. Recovery uses it to distinguish a wiped log from a new one.
 pub(super) const BEGUN: &str = "begun";
 const ZEROS: usize = 1 << 20;
 

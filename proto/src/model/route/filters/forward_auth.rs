@@ -42,7 +42,7 @@ pub enum Server {
 }
 
 /// The stored form of a valid URL has a colon after its host, before a port that may be empty (RFC 3986 section 3.2.3).
-/// That tells it from a route that is stored under the same label.
+/// The colon distinguishes the URL from a route that is stored under the same label.
 pub fn stored(url: &str) -> Option<String> {
     let port = match ForwardAuth::parse(url)?.server {
         Server::Service(..) => "",

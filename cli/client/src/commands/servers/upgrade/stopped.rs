@@ -23,7 +23,7 @@ use crate::commands::servers::{Flags, on_all, on_several, refuse, wait_until};
 use crate::commands::swarm::read_key;
 use crate::output::table::Table;
 
-/// Servers whose daemons stop or start at a time. The cluster has no leader meanwhile, so this should be short.
+/// The number of daemons that are stopped or started in parallel. It is high, to keep the time without a leader short.
 const PARALLEL: usize = 64;
 /// Longer than a new leader waits for its nodes, so that `ready` is about the new daemons.
 const SETTLE: Duration = Duration::from_secs(15);
