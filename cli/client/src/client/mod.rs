@@ -203,14 +203,11 @@ async fn checked(response: Response<Incoming>) -> anyhow::Result<Response<Incomi
         .ok()
         .and_then(|v| v.get("message").and_then(Value::as_str).map(str::to_owned))
         .unwrap_or_else(|| String::from_utf8_lossy(&bytes).trim().to_owned());
-    // The daemon lacks the route, or a field of the request.
-    if let Some(advice) = advice
-        && (message == "page not found" || message.contains("unknown field `"))
-    {
-        bail!(advice);
-    }
     // The daemon repeats Swarm's prefix for Docker's clients, which match it.
     let plain = message.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
-    let message = plain.map_or(message.as_str(), |(_, text)| text).to_owned();
+    let mut message = plain.map_or(message.as_str(), |(_, text)| text).to_owned();
+    if let Some(advice) = advice {
+        message = format!("{message}; {advice}");
+    }
     bail!(ApiError { status, message })
 }

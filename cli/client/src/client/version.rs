@@ -10,7 +10,7 @@ pub(super) fn advice(headers: &HeaderMap) -> Option<String> {
     let version = server.strip_prefix("Docker/skep-")?.split(' ').next()?;
     is_outdated(version).then(|| {
         format!(
-            "the daemon runs skep {version}, and this command needs {OLDEST_RELEASE} or later: run `skep cluster \
+            "the daemon runs skep {version}, and this client needs {OLDEST_RELEASE} or later: run `skep cluster \
              upgrade`, or stop all daemons, upgrade them and start them (docs/operate/upgrade.md)"
         )
     })

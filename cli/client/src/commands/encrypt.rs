@@ -29,7 +29,7 @@ pub struct EncryptFlags {
 
 pub async fn run(flags: EncryptFlags, client: &Client) -> anyhow::Result<()> {
     let answer = client.post(&format!("/skep/stacks/{}/recipient", encode(&flags.stack)), &()).await;
-    let recipient: Recipient = serde_json::from_slice(&answer.map_err(super::apply::cluster::explained)?)?;
+    let recipient: Recipient = serde_json::from_slice(&answer?)?;
     ensure!(recipient.stack == flags.stack, "the daemon has answered for another stack");
     let Some(file) = flags.file else {
         println!("{}", recipient.recipient);

@@ -9,7 +9,6 @@ use skep_docker_json::types::system::{AuthConfig, AuthStatus};
 use skep_proto::model::registry_auth::Login;
 use skep_proto::model::repository::Confidential;
 
-use super::apply::cluster::explained;
 use crate::client::credentials::{Credentials, key_of};
 use crate::client::{Client, encode, parse};
 use crate::output::table::Table;
@@ -68,18 +67,17 @@ pub async fn run(command: RegistryCommand, client: &Client) -> anyhow::Result<()
             let (AuthConfig { username: user, password, serveraddress: registry, .. }, status) =
                 checked(flags, &Credentials::read()?, client).await?;
             let login = Login { stack: stack.unwrap_or_default(), registry, user, password: Confidential(password) };
-            client.post(LOGINS, &login).await.map_err(explained)?;
+            client.post(LOGINS, &login).await?;
             println!("{status}");
         }
         RegistryCommand::Logout { stack, flags } => {
             let server = key_of(flags.server.as_deref().unwrap_or_default());
             let path = format!("{LOGINS}?stack={}&registry={}", encode(&stack.unwrap_or_default()), encode(&server));
-            client.call(Method::DELETE, &path, None).await.map_err(explained)?;
+            client.call(Method::DELETE, &path, None).await?;
             println!("Removing login credentials for {server}");
         }
         RegistryCommand::Ls => {
-            let all: Vec<Login> =
-                serde_json::from_slice(&client.call(Method::GET, LOGINS, None).await.map_err(explained)?)?;
+            let all: Vec<Login> = serde_json::from_slice(&client.call(Method::GET, LOGINS, None).await?)?;
             let mut table = Table::new(&["REGISTRY", "USER", "STACK"]);
             for Login { stack, registry, user, .. } in all {
                 table.row([registry, user, if stack.is_empty() { "(all)".to_owned() } else { stack }]);

@@ -12,7 +12,7 @@ use skep_proto::units::{parse_size, parse_typed_duration};
 use skep_stack::previews::{Listing, Phase, SettingsChange, written};
 
 use crate::client::{Client, encode, is_forbidden, is_not_found};
-use crate::commands::apply::cluster::{self, explained};
+use crate::commands::apply::cluster;
 use crate::commands::project::{self, EnvironmentFlag};
 use crate::output::human::{binary_size, duration};
 use crate::output::table::Table;
@@ -99,7 +99,7 @@ pub async fn run(command: PreviewCommand, client: &Client) -> anyhow::Result<()>
         Action::Set(flags) => {
             let change = flags.change(&project)?;
             ensure!(change != SettingsChange::default(), "name a setting, such as --branches '*'");
-            client.post(&path(&project), &change).await.map_err(explained)?;
+            client.post(&path(&project), &change).await?;
             let listing = list(client, &project).await?;
             print(&project, &listing);
             if listing.previews.is_empty() && cluster::last_revision(client, &project).await?.is_none() {
@@ -152,7 +152,7 @@ fn path(project: &str) -> String {
 }
 
 async fn list(client: &Client, project: &str) -> anyhow::Result<Listing> {
-    Ok(serde_json::from_slice(&client.call(Method::GET, &path(project), None).await.map_err(explained)?)?)
+    Ok(serde_json::from_slice(&client.call(Method::GET, &path(project), None).await?)?)
 }
 
 impl SetFlags {

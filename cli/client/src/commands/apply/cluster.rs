@@ -24,25 +24,9 @@ fn path(stack: &str, rest: &str) -> String {
     format!("/skep/stacks/{}/{rest}", encode(stack))
 }
 
-/// Whether the daemon does not know the route.
-fn is_unknown(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<ApiError>().is_some_and(|error| error.message == "page not found")
-}
-
-pub fn explained(error: anyhow::Error) -> anyhow::Error {
-    let is_new_field = |error: &ApiError| error.message.contains("unknown field `");
-    if !is_unknown(&error) && !error.downcast_ref::<ApiError>().is_some_and(is_new_field) {
-        return error;
-    }
-    anyhow::anyhow!(
-        "the daemon is of an earlier release than this `skep`; nothing was changed: upgrade all managers first, or until \
-         then use the `skep` of their release"
-    )
-}
-
 /// Unlike [`Client::get`] it does not read by Go's rules: revisions must stay as they are stored.
 async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<T> {
-    let answer = client.call(Method::GET, path, None).await.map_err(explained)?;
+    let answer = client.call(Method::GET, path, None).await?;
     serde_json::from_slice(&answer).context("the daemon's answer has an unexpected form")
 }
 
@@ -54,7 +38,7 @@ pub async fn submit(client: &Client, request: &Request) -> anyhow::Result<Answer
         answer = client.post("/skep/stacks/apply", request).await;
     }
     let in_doubt = |error: anyhow::Error| match request.dry_run || error.is::<ApiError>() {
-        true => explained(error),
+        true => error,
         false => error.context(
             "the apply may have been written; apply the same files again to see whether it was, and to complete it",
         ),
@@ -97,7 +81,7 @@ pub async fn values(client: &Client, stack: &str) -> anyhow::Result<Values> {
 
 /// Returns notes.
 pub async fn open_preview(client: &Client, stack: &str) -> anyhow::Result<Vec<String>> {
-    let answer = client.call(Method::POST, &path(stack, "preview"), None).await.map_err(explained)?;
+    let answer = client.call(Method::POST, &path(stack, "preview"), None).await?;
     serde_json::from_slice(&answer).context("the daemon's answer has an unexpected form")
 }
 
@@ -115,7 +99,7 @@ pub async fn export(client: &Client, stack: &str, format: &str) -> anyhow::Resul
 
 /// Stops the apply that is in progress.
 pub async fn cancel(client: &Client, stack: &str) -> anyhow::Result<()> {
-    client.call(Method::DELETE, &path(stack, "apply"), None).await.map(drop).map_err(explained)
+    client.call(Method::DELETE, &path(stack, "apply"), None).await.map(drop)
 }
 
 /// The last apply of a stack, while the cluster remembers it.

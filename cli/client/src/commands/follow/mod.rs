@@ -16,7 +16,6 @@ use skep_stack::follow::hook::signing_token;
 use skep_stack::follow::{FollowOption, FollowRequest, Followed, Following};
 
 use self::retry::DeployFlags;
-use super::apply::cluster::explained;
 use super::project::EnvironmentFlag;
 use crate::client::{Client, encode, is_not_found};
 use crate::output::advise;
@@ -98,9 +97,7 @@ pub async fn run(action: FollowAction, client: &Client) -> anyhow::Result<()> {
         FollowAction::Retry { stack, flags } => retry::run(&stack, &flags, client).await?,
         FollowAction::Variables(flags) => settings::variables(flags, client).await?,
         FollowAction::Rights(flags) => settings::rights(flags, client).await?,
-        FollowAction::Unfollow { stack } => {
-            drop(client.call(Method::DELETE, &path(&stack), None).await.map_err(explained)?)
-        }
+        FollowAction::Unfollow { stack } => drop(client.call(Method::DELETE, &path(&stack), None).await?),
         FollowAction::Following { stack: None, json: true } => {
             println!("{}", serde_json::to_string_pretty(&list(client).await?)?)
         }
@@ -156,8 +153,7 @@ async fn follow(flags: FollowFlags, client: &Client) -> anyhow::Result<()> {
         settings: flags.deploy.settings()?,
         flags: Some(flags.deploy.once()?).filter(|once| *once != ApplyFlags::default()),
     };
-    let Followed { following, hook_secret } =
-        serde_json::from_slice(&client.post(&path(stack), &request).await.map_err(explained)?)?;
+    let Followed { following, hook_secret } = serde_json::from_slice(&client.post(&path(stack), &request).await?)?;
     following.deploy_key.iter().for_each(|key| println!("Deploy key:     {key}"));
     println!("Webhook:        https://MANAGER:7443/skep/hooks/{stack}, where the daemon has --dashboard");
     println!("                The git server must trust `skep swarm ca`, or the daemon needs --dashboard-cert.");
@@ -191,7 +187,7 @@ fn path(stack: &str) -> String {
 }
 
 pub async fn list(client: &Client) -> anyhow::Result<Vec<Following>> {
-    Ok(serde_json::from_slice(&client.call(Method::GET, "/skep/follows", None).await.map_err(explained)?)?)
+    Ok(serde_json::from_slice(&client.call(Method::GET, "/skep/follows", None).await?)?)
 }
 
 async fn find(client: &Client, stack: &str) -> anyhow::Result<Following> {

@@ -13,7 +13,7 @@ use skep_stack::follow::Following;
 use skep_stack::settings::SettingsChange;
 use tokio::time::Instant;
 
-use super::{explained, settings, show};
+use super::{settings, show};
 use crate::client::Client;
 use crate::commands::confirm;
 
@@ -105,7 +105,7 @@ pub async fn run(stack: &str, flags: &DeployFlags, client: &Client) -> anyhow::R
 
 async fn ask(stack: &str, change: &SettingsChange, retry: &Retry, client: &Client) -> anyhow::Result<()> {
     settings::change(stack, change, client).await?;
-    client.post(&format!("{}/retry", super::path(stack)), retry).await.map(drop).map_err(explained)
+    client.post(&format!("{}/retry", super::path(stack)), retry).await.map(drop)
 }
 
 /// Prints the plan and waits for the result. A terminal is asked about rights and losses.

@@ -11,7 +11,6 @@ use skep_proto::model::stack::variables::Variables;
 use skep_proto::text::printable;
 use skep_stack::settings::{Settings, SettingsChange};
 
-use super::explained;
 use crate::client::Client;
 use crate::commands::apply::read_variables;
 
@@ -78,7 +77,7 @@ pub fn of_files(paths: &[PathBuf]) -> anyhow::Result<Option<Variables>> {
 }
 
 pub async fn change(stack: &str, change: &SettingsChange, client: &Client) -> anyhow::Result<()> {
-    if change.is_empty() { Ok(()) } else { client.post(&path(stack), change).await.map(drop).map_err(explained) }
+    if change.is_empty() { Ok(()) } else { client.post(&path(stack), change).await.map(drop) }
 }
 
 async fn changed(stack: &str, wanted: &SettingsChange, client: &Client) -> anyhow::Result<Settings> {
@@ -89,7 +88,7 @@ async fn changed(stack: &str, wanted: &SettingsChange, client: &Client) -> anyho
              {stack}`. `skep env set` releases a variable at once"
         );
     }
-    Ok(serde_json::from_slice(&client.call(Method::GET, &path(stack), None).await.map_err(explained)?)?)
+    Ok(serde_json::from_slice(&client.call(Method::GET, &path(stack), None).await?)?)
 }
 
 fn path(stack: &str) -> String {
