@@ -20,6 +20,7 @@ use super::{Flags, SSH_LABEL, inspect};
 use crate::client::ssh::Destination;
 use crate::client::{Client, Endpoint, parse};
 
+const UNLISTED: &str = "the cluster does not list its nodes: name all servers";
 const HEADINGS: [&str; 5] = ["SERVER", "NAME", "ROLE", "INSTALLED", "STEPS"];
 
 /// Running and wanted tasks by service.
@@ -47,7 +48,7 @@ pub async fn run(command: UpgradeFlags, client: impl FnOnce() -> anyhow::Result<
         eprintln!("warning: the package manager of {} will still list the earlier version of skep", server.destination);
     }
     let states: Vec<NodeState> = servers.iter().map(|server| state_of(server, &sources)).collect();
-    let record = servers.iter().find_map(|server| Record::of(&server.facts));
+    let record = Record::among(servers.iter().map(|server| &server.facts))?;
     let is_done = match (plan::method(&states, record.is_some()), record) {
         (Method::NodeByNode, _) => node_by_node::run(&servers, &sources, &flags).await?,
         (Method::Continued, Some(record)) => stopped::run(&servers, &states, &record, &sources, &flags).await?,
@@ -135,8 +136,9 @@ async fn destinations(client: &Client) -> anyhow::Result<Vec<Destination>> {
     match listed_destinations(client).await {
         Ok(destinations) => Ok(destinations),
         Err(error) => match Record::beside(client.endpoint()).await {
-            Some(record) => record.destinations(),
-            None => Err(error.context("the cluster does not list its nodes: name all servers")),
+            Ok(Some(record)) => record.destinations(),
+            Ok(None) => Err(error.context(UNLISTED)),
+            Err(unreadable) => Err(unreadable.context(format!("{UNLISTED} ({error:#})"))),
         },
     }
 }

@@ -1,6 +1,7 @@
 //! What a stopped upgrade must know of the cluster while no daemon answers. Every server has a copy.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
@@ -30,22 +31,66 @@ pub struct Member {
 }
 
 impl Record {
-    pub fn of(facts: &Facts) -> Option<Self> {
-        serde_json::from_str(facts.get("record")).ok()
+    /// The first readable copy among those of the servers.
+    ///
+    /// # Errors
+    /// When there are copies, and all are damaged.
+    pub fn among<'a>(servers: impl IntoIterator<Item = &'a Facts>) -> anyhow::Result<Option<Self>> {
+        let mut found = Ok(None);
+        for facts in servers {
+            match Self::parse(facts.get("record").as_bytes()) {
+                Ok(None) => {}
+                Ok(Some(record)) => return Ok(Some(record)),
+                Err(error) => found = Err(error),
+            }
+        }
+        found
     }
 
     /// Reads the copy on the machine of a daemon that does not answer.
-    pub async fn beside(endpoint: &Endpoint) -> Option<Self> {
+    pub async fn beside(endpoint: &Endpoint) -> anyhow::Result<Option<Self>> {
         let destination = match endpoint {
-            Endpoint::Unix(_) => return serde_json::from_slice(&std::fs::read(PATH).ok()?).ok(),
+            Endpoint::Unix(_) if !Path::new(PATH).exists() => return Ok(None),
+            Endpoint::Unix(_) => return Self::parse(&std::fs::read(PATH).with_context(|| format!("reading {PATH}"))?),
             Endpoint::Ssh(remote) => remote.destination.clone(),
-            Endpoint::Tcp { host, .. } => format!("root@{host}").parse().ok()?,
+            Endpoint::Tcp { host, .. } => format!("root@{host}").parse()?,
         };
-        Self::of(&Facts::read(&server::run(&destination, &["recorded"], &[]).await.ok()?))
+        Self::among([&Facts::read(&server::run(&destination, &["recorded"], &[]).await?)])
+    }
+
+    fn parse(bytes: &[u8]) -> anyhow::Result<Option<Self>> {
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        serde_json::from_slice(bytes).with_context(|| {
+            format!(
+                "{PATH}, the record of an interrupted upgrade, is damaged: finish the upgrade by hand \
+                 (docs/operate/upgrade.md), and delete that file on all servers"
+            )
+        })
     }
 
     pub fn destinations(&self) -> anyhow::Result<Vec<Destination>> {
         let parsed: anyhow::Result<_> = self.servers.values().map(|member| member.destination.parse()).collect();
         parsed.with_context(|| format!("reading {PATH}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOUND: &str = r#"{"servers": {}, "has_autolock": true, "tasks": {}}"#;
+
+    fn among(copies: &[&str]) -> anyhow::Result<bool> {
+        let servers: Vec<Facts> = copies.iter().map(|copy| Facts::read(&format!("record={copy}"))).collect();
+        Record::among(&servers).map(|record| record.is_some())
+    }
+
+    #[test]
+    fn a_damaged_copy_is_named_unless_another_server_has_a_sound_one() {
+        assert!(!among(&["", ""]).unwrap());
+        assert!(among(&["{", "", SOUND]).unwrap());
+        assert!(among(&["{", ""]).unwrap_err().to_string().contains(PATH));
     }
 }
