@@ -29,6 +29,8 @@ const FILE: &str = "difference";
 const REPORTED_FOR: Duration = Duration::from_hours(24);
 /// An inspection of many names ends after this time. A failover waits about as long for the lease to expire.
 const INSPECTION: Duration = Duration::from_secs(10);
+/// The content that is read before a takeover. It takes a few seconds, in which the owner's lease has yet to expire.
+const INSPECTED_BYTES: u64 = 512 << 20;
 
 #[derive(Serialize, Deserialize)]
 pub struct Difference {
@@ -65,7 +67,7 @@ pub fn latest(dir: &Path) -> Option<Difference> {
     }
 }
 
-/// Looks for damage that shows without reading any content, and records it. Returns whether it has found none.
+/// Looks for damage in a bounded time, and records it. Returns whether it has found none.
 pub fn inspect(volumes: &Volumes, dir: &Path) -> Result<bool, TransferError> {
     let progress = Arc::new(Progress::default());
     let limited = Arc::clone(&progress);
@@ -73,7 +75,7 @@ pub fn inspect(volumes: &Volumes, dir: &Path) -> Result<bool, TransferError> {
         tokio::time::sleep(INSPECTION).await;
         limited.cancel();
     }));
-    match Standby::find_damaged(dir, &progress) {
+    match Standby::find_damaged(dir, INSPECTED_BYTES, &progress) {
         Ok(None) | Err(Error::Cancelled) => Ok(true),
         Ok(Some(name)) => record_changed_copy(volumes, dir, &name).map(|()| false),
         Err(error) => record(volumes, dir, &error.to_string()).map(|()| false),

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::digest::{Digest, digest_of_blocks};
 use crate::disk::Root;
-use crate::hash::{Hasher, Key};
+use crate::hash::{Hash, Hasher, Key};
 use crate::replica::{Reading, survey};
 use crate::table::Table;
 use crate::wire::{Decode, Encode, Input, fields};
@@ -23,20 +23,26 @@ pub struct Fingerprint {
 impl Fingerprint {
     pub fn of(replica: &mut Replica) -> Self {
         let zeros = replica.hasher.zeros();
-        let table = &replica.table;
-        let names = table.names().map(|(path, id)| (&**path, id));
-        Self {
-            key: replica.key,
-            outline: outline(table),
-            whole: digest_of_blocks(table, names, |block| block.hash != zeros),
-        }
+        Self { key: replica.key, outline: outline(&replica.table), whole: whole(&replica.table, zeros) }
     }
 
-    /// Compares all but the content of files, which takes no time for their size.
-    pub fn matches_outline(&self, copy: &Path, progress: &Progress) -> Result<bool, Error> {
-        let table = survey(&Root::open(copy)?, &mut Hasher::new(&self.key), Reading::NoContent, progress)?;
-        Ok(outline(&table) == self.outline)
+    /// Compares the copy, with its content if that has at most `readable` bytes. What is read is subtracted from them.
+    pub fn matches(&self, copy: &Path, readable: &mut u64, progress: &Progress) -> Result<bool, Error> {
+        let root = Root::open(copy)?;
+        let mut hasher = Hasher::new(&self.key);
+        let table = survey(&root, &mut hasher, Reading::NoContent, progress)?;
+        if outline(&table) != self.outline {
+            return Ok(false);
+        }
+        let Some(rest) = readable.checked_sub(table.allocated()) else { return Ok(true) };
+        *readable = rest;
+        let table = survey(&root, &mut hasher, Reading::Content, progress)?;
+        Ok(whole(&table, hasher.zeros()) == self.whole)
     }
+}
+
+fn whole(table: &Table, zeros: Hash) -> Digest {
+    digest_of_blocks(table, table.names().map(|(path, id)| (&**path, id)), |block| block.hash != zeros)
 }
 
 fn outline(table: &Table) -> Digest {

@@ -95,15 +95,15 @@ impl Standby {
         self.damaged.as_deref()
     }
 
-    /// Returns a volume whose copy lacks a name, a size or an attribute of the generation. It reads no content. Call it
-    /// after [`recover`](Self::recover).
-    pub fn find_damaged(dir: &Path, progress: &Progress) -> Result<Option<String>, Error> {
+    /// Returns a volume whose copy differs from the generation. It compares all names, sizes and attributes, and the
+    /// content of the volumes that fit into `readable` bytes together. Call it after [`recover`](Self::recover).
+    pub fn find_damaged(dir: &Path, mut readable: u64, progress: &Progress) -> Result<Option<String>, Error> {
         let Some(generation) = Self::generation(dir)? else { return Ok(None) };
         for name in &generation.names {
             let copy = Self::content(dir, name);
             let is_intact = match generation.fingerprint(name) {
                 _ if !exists(&copy)? => false,
-                Some(fingerprint) => fingerprint.matches_outline(&copy, progress)?,
+                Some(fingerprint) => fingerprint.matches(&copy, &mut readable, progress)?,
                 None => true,
             };
             if !is_intact {

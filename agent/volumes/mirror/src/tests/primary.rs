@@ -129,7 +129,7 @@ impl Link {
         }
         self.scrub_primary().unwrap();
         self.scrub_standby().unwrap();
-        assert_eq!(Standby::find_damaged(self.copies.path(), &progress).unwrap(), None);
+        assert_eq!(Standby::find_damaged(self.copies.path(), u64::MAX, &progress).unwrap(), None);
         let (mut rest, mut total) = (&*stream, 0);
         while !rest.is_empty() {
             let counted = read_records(&mut rest, |record| {

@@ -82,8 +82,9 @@ fn any_damage_of_a_copy_is_found_by_the_scrub_and_after_a_restart_and_is_repaire
     link.round();
     for Damage { what, is_in_content, apply } in DAMAGES {
         apply(&link.copy());
-        let before_takeover = Standby::find_damaged(link.copies.path(), &Progress::default()).unwrap();
-        assert_eq!(before_takeover.is_none(), *is_in_content, "{what}");
+        let before_takeover = |readable| Standby::find_damaged(link.copies.path(), readable, &Progress::default());
+        assert_eq!(before_takeover(0).unwrap().is_none(), *is_in_content, "{what}");
+        assert_eq!(before_takeover(u64::MAX).unwrap().as_deref(), Some("v0"), "{what}");
         assert!(matches!(link.scrub_standby(), Err(Error::Differs { .. })), "{what}");
         link = link.reopen(None);
         assert_eq!(link.standby.damaged(), Some("v0"), "{what}");
