@@ -44,7 +44,9 @@ pub async fn record(surveys: &dyn Surveys, state: &dyn ClusterState, takeover: &
     let changed_owners = updates.iter().filter(|(_, spec)| owners.contains(spec.annotations.name.as_str()));
     let next_owners =
         BTreeMap::from_iter(changed_owners.map(|(_, spec)| (spec.annotations.name.clone(), (**spec).clone())));
-    let open = listening(surveys, state, before).await;
+    let mut open = listening(surveys, state, before).await;
+    // A task that listens on nothing may just have restarted, so it says as little as a task that does not run.
+    open.retain(|_, ports| !ports.is_empty());
     let of_compose = crate::takeover::listening(takeover, surveys).await;
     for (before, spec) in updates {
         let mut ports = BTreeSet::from_iter(before.iter().flat_map(|old| awaited(&old.spec, spec, open.get(&old.id))));
